@@ -13,6 +13,7 @@ pub(crate) enum Operation {
     Apply,
     /// `start`, `stop`, `restart` or `destroy`. It replaces the request in progress.
     NodeRequest,
+    Drain,
     /// `recover`, or `restore` of a cluster without a quorum.
     Rescue,
     /// `restore` of a cluster that serves.
@@ -40,6 +41,8 @@ pub(crate) enum Condition {
     /// An apply will resume automatically, or an operator has interrupted it.
     SuspendedApply,
     StoppedNode,
+    /// A host holds the drain lock.
+    Drain,
 }
 
 /// The facts that are not in the control log.
@@ -78,22 +81,30 @@ pub(crate) fn admit(
 impl Operation {
     const fn blocked_by(self) -> &'static [Condition] {
         use Condition::{
-            AwaitsRestore, Defragmenting, NoCluster, Paused, Recovery, Request, StoppedNode,
+            AwaitsRestore, Defragmenting, Drain, NoCluster, Paused, Recovery, Request, StoppedNode,
             Superseded, SuspendedApply,
         };
         match self {
             Self::Apply => &[Superseded],
             Self::NodeRequest => &[Superseded, Paused],
             Self::Rescue => &[Superseded, Recovery, Paused],
-            Self::Restore | Self::KeyWrites => &[Superseded, Recovery, Paused, Request],
+            Self::Restore => &[Superseded, Recovery, Paused, Request, Drain],
+            Self::KeyWrites => &[Superseded, Recovery, Paused, Request],
             Self::AutoRecovery => &[Superseded, Recovery, Paused, Request, StoppedNode],
             Self::AutoReplacement => &[Superseded, Recovery, Paused, Request, SuspendedApply],
             Self::Defragmentation => {
-                &[Superseded, NoCluster, AwaitsRestore, Recovery, Paused, Request]
+                &[Superseded, NoCluster, AwaitsRestore, Recovery, Paused, Request, Drain]
             }
-            Self::LeaderTransfer => {
-                &[Superseded, NoCluster, AwaitsRestore, Recovery, Paused, Request, Defragmenting]
-            }
+            Self::LeaderTransfer | Self::Drain => &[
+                Superseded,
+                NoCluster,
+                AwaitsRestore,
+                Recovery,
+                Paused,
+                Request,
+                Defragmenting,
+                Drain,
+            ],
             Self::DataUpkeep => &[Superseded, NoCluster, AwaitsRestore, Recovery],
             Self::Upload => &[Superseded, NoCluster, AwaitsRestore],
         }
@@ -124,6 +135,7 @@ impl Condition {
             Self::SuspendedApply if state.deferred.is_some() || was_interrupted(state) => {
                 "the last apply is unfinished; run `etcd-manager apply`".to_owned()
             }
+            Self::Drain => format!("{} holds the drain lock", state.drain.as_ref()?.holder()),
             Self::StoppedNode => format!("an operator has stopped {}", state.stopped().first()?),
             Self::NoCluster | Self::AwaitsRestore | Self::SuspendedApply => return None,
         })
@@ -152,10 +164,12 @@ mod tests {
             (Condition::Defragmenting, "Defragmentation"),
             (Condition::SuspendedApply, "Suspended apply"),
             (Condition::StoppedNode, "Stopped node"),
+            (Condition::Drain, "Drain"),
         ];
         let rows = [
             (Operation::Apply, "`apply`"),
             (Operation::NodeRequest, "`start`, `stop`, `restart`, `destroy`"),
+            (Operation::Drain, "`drain`"),
             (Operation::Rescue, "`recover`; `restore` without a quorum"),
             (Operation::Restore, "`restore` of a serving cluster"),
             (Operation::KeyWrites, "`restore --prefix`, `migrate-v2`"),

@@ -28,6 +28,7 @@ mod certificates;
 mod cluster;
 mod config_warnings;
 pub mod doctor;
+mod drain;
 pub mod enrol;
 mod error;
 mod escape;
@@ -71,11 +72,12 @@ pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use group_membership::catch_up::STATE_IS_BEHIND;
 pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;
+pub use requests::drain::DRAIN_INTERRUPTS;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
 pub use status::rebuild::RebuildReport;
 pub use status::{
-    Advice, HOST_IS_LEAVING, StatusReport,
+    Advice, DrainReport, HOST_IS_LEAVING, StatusReport,
     client_certificates::ClientCertificateReport,
     layout,
     table::{StatusView, status_table},

@@ -5,6 +5,7 @@ mod account_steps;
 mod active;
 mod cluster_version;
 mod disaster;
+mod drain;
 mod exits;
 mod leadership;
 mod maintain;
@@ -78,6 +79,7 @@ pub(crate) struct Reconciler {
     followed_goal: u64,
     active: Option<Active>,
     recovery: RecoveryDriver,
+    drain: drain::DrainProgress,
     missing: missing_members::MissingMembers,
     /// When the last automatic start failed, and the delay before the next one.
     start_failed: Option<(Instant, Duration)>,
@@ -106,6 +108,7 @@ impl Reconciler {
             handover: None,
             followed_goal,
             active: None,
+            drain: drain::DrainProgress::default(),
             missing: missing_members::MissingMembers::default(),
             start_failed: None,
             restarts: maintain::Restarts::default(),
@@ -127,7 +130,7 @@ impl Reconciler {
             states.borrow_and_update();
             let pause = match self.round().await {
                 Ok(None) => continue,
-                Ok(Some(pause)) => pause,
+                Ok(Some(pause)) => self.drain.shorten(pause),
                 Err(error) if error.is_fatal() => return Err(error),
                 Err(error) => {
                     tracing::warn!("{}", base::ErrorChain(&error));
@@ -179,6 +182,9 @@ impl Reconciler {
         }
         let is_superseded = self.cluster.superseded().is_some();
         if !is_superseded && let Some(pause) = Box::pin(self.advance_recovery()).await? {
+            return Ok(Some(pause));
+        }
+        if !is_superseded && let Some(pause) = Box::pin(self.advance_drain()).await? {
             return Ok(Some(pause));
         }
         if self.active.is_some() {

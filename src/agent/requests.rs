@@ -4,6 +4,7 @@
 pub(crate) mod adopt;
 pub(crate) mod audited;
 mod call;
+pub(crate) mod drain;
 pub(crate) mod error;
 mod follow;
 pub(crate) mod key_writes;
@@ -308,6 +309,7 @@ impl RequestRouter {
             Call::MoveLeader(request) => {
                 agent.move_leader(forwarded_for(requester, request)).await?
             }
+            Call::Drain(request) => agent.drain(forwarded_for(requester, request)).await?,
             Call::Pause(request) => agent.pause(forwarded_for(requester, request)).await?,
             Call::Recover(request) => agent.recover(forwarded_for(requester, request)).await?,
             Call::Defragment(request) => {

@@ -6,6 +6,7 @@ mod advice;
 pub(crate) mod backups;
 pub(crate) mod client_certificates;
 mod comparison;
+mod drain;
 pub(crate) mod gather;
 mod gather_backups;
 pub mod layout;
@@ -70,6 +71,8 @@ pub struct StatusReport {
     pub unconfirmed_restarts: Vec<UnconfirmedRestartReport>,
     /// Present while changes are paused.
     pub paused: Option<PauseReport>,
+    /// Present while a host holds the drain lock.
+    pub drain: Option<DrainReport>,
     /// The last cluster that was destroyed or released, unless a new one exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destroyed: Option<DestroyedReport>,
@@ -179,6 +182,21 @@ pub struct PauseReport {
     /// The operator's reason; may be empty.
     pub reason: String,
     /// The time and the reason as a sentence.
+    pub text: String,
+}
+
+/// The holder of the drain lock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainReport {
+    /// Empty for an embedded agent.
+    pub host: String,
+    pub nodes: Vec<String>,
+    /// The operator's reason; may be empty.
+    pub reason: String,
+    pub since_ms: u64,
+    pub until_reboot: bool,
+    pub phase: control::DrainPhase,
+    /// The holder, the reason and the age as a sentence.
     pub text: String,
 }
 

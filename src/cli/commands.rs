@@ -14,6 +14,7 @@ mod dashboard;
 mod defrag;
 mod destroy;
 mod doctor;
+mod drain;
 mod edit;
 mod endpoints;
 mod env;
@@ -156,6 +157,14 @@ pub(crate) enum Command {
     Stop(stop::Stop),
     /// Start stopped nodes
     Start(start::Start),
+    /// Stop a host's nodes for maintenance, one host at a time
+    ///
+    /// Waits until no other host is drained and all other voters are healthy. Then transfers
+    /// leadership and stops the nodes. If the other hosts are too few for a quorum, asks for
+    /// confirmation or requires --yes. See docs/guides/change/patching.md.
+    Drain(drain::Drain),
+    /// Start a drained host's nodes, and wait until they have caught up
+    Undrain(drain::Undrain),
     /// Pause cluster changes; crashed nodes are still restarted
     ///
     /// The current step finishes first. `plan` and `status` keep working, and a crashed node is
@@ -273,6 +282,8 @@ pub(crate) async fn dispatch(
         Command::Leader(it) => leader::run(&it, ui).await,
         Command::Stop(it) => stop::run(&it, environment, ui).await,
         Command::Start(it) => start::run(&it, environment, ui).await,
+        Command::Drain(it) => Box::pin(drain::run(&it, environment, ui)).await,
+        Command::Undrain(it) => Box::pin(drain::undrain(&it, environment, ui)).await,
         Command::Pause(it) => pause::run(&it, environment, ui).await,
         Command::Resume(it) => resume::run(&it, environment, ui).await,
         Command::Events(it) => events::run(&it, environment, ui).await,

@@ -11,13 +11,14 @@ use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 use crate::{
     backup::BackupEntry,
     divergence::DivergenceEntry,
+    drain::{DRAIN_VERSION, DrainEntry},
     recovery::{REPAIR_VERSION, RecoveryEntry, STOCK_VERSION},
     salvage::SALVAGE_VERSION,
     trust::TrustEntry,
 };
 
 /// The highest entry version that this build reads and writes.
-pub const ENTRY_VERSION: u32 = 16;
+pub const ENTRY_VERSION: u32 = 17;
 /// The entry version that introduced [`UnconfirmedRestart`].
 pub const UNCONFIRMED_RESTART_VERSION: u32 = 6;
 /// The entry version that introduced [`Task::Convert`].
@@ -160,6 +161,8 @@ pub enum Entry {
     },
     /// Resumes cluster changes. Since version 3.
     Resumed,
+    /// A change of the drain lock. Since version 17.
+    Drain(DrainEntry),
     /// A node is about to be restarted with a new configuration, which may be rolled back. Since
     /// version 6.
     #[serde(rename = "trial")]
@@ -421,6 +424,7 @@ impl Entry {
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
             Self::Task { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
+            Self::Drain(_) => DRAIN_VERSION,
             Self::Trust(entry) => entry.version(),
             Self::Defragmentation { .. } | Self::Accounts { .. } | Self::AuthAwaited { .. } => {
                 REPAIR_VERSION

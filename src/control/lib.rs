@@ -20,6 +20,7 @@ mod addresses;
 mod applier;
 mod backup;
 mod divergence;
+mod drain;
 mod entry;
 mod error;
 mod fold;
@@ -37,6 +38,7 @@ mod trust;
 pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
 pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
+pub use drain::{DRAIN_VERSION, Drain, DrainEntry, DrainPhase};
 pub use entry::{
     CONVERSION_VERSION, Defragmentation, ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall,
     RestartOutcome, Task, UNCONFIRMED_RESTART_VERSION, UnconfirmedRestart,

@@ -4,6 +4,7 @@
 mod accounts;
 pub(crate) mod agents;
 mod divergence;
+mod drain;
 pub(crate) mod events;
 pub(crate) mod lineage;
 mod recovery;
@@ -25,6 +26,7 @@ pub(crate) use self::rejected::Rejected;
 use crate::{
     backup::{BackupEntry, BackupRecord},
     divergence::Divergence,
+    drain::Drain,
     entry::{Defragmentation, ENTRY_VERSION, Entry, Envelope, UnconfirmedRestart, is_zero},
     recovery::Recovery,
     state::{
@@ -100,6 +102,9 @@ pub struct ControlState {
     pub started_revision: u64,
     /// Set while cluster changes are paused.
     pub paused: Option<Pause>,
+    /// The holder of the drain lock. Since version 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
     /// The last cluster that was destroyed or released. Its spec no longer applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destroyed: Option<Destroyed>,
@@ -327,7 +332,7 @@ impl ControlState {
     /// Whether the node should be running.
     #[must_use]
     pub fn is_desired(&self, name: &str) -> bool {
-        self.node(name).is_some_and(|node| node.desired == Some(true))
+        self.is_desired_in_boot(name, None)
     }
 
     fn apply_entry(&mut self, envelope: &Envelope) -> Result<(), Rejected> {
@@ -357,9 +362,8 @@ impl ControlState {
             }
             Entry::Goal(goal) => {
                 self.forget_stops(goal);
-                self.goal = Some(goal.clone());
+                (self.goal, self.deferred) = (Some(goal.clone()), None);
                 self.goal_number += 1;
-                self.deferred = None;
             }
             Entry::Settled { outcome, reason, rolled_back } => {
                 self.settle(*outcome, reason, rolled_back.as_deref());
@@ -389,6 +393,7 @@ impl ControlState {
             Entry::Backup(entry) => self.note_backup(envelope.at_ms, entry),
             Entry::Defragmentation { running } => self.defragmentation.clone_from(running),
             it @ (Entry::Accounts { .. } | Entry::AuthAwaited { .. }) => self.accounts.apply(it),
+            Entry::Drain(entry) => self.apply_drain(entry)?,
             Entry::Trust(entry) => self.trust.apply(entry),
             Entry::Divergence { node, entry } => self.apply_divergence(envelope, node, entry),
             Entry::LeaderElected { .. }

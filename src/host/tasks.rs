@@ -348,7 +348,8 @@ fn with_previous_settings(host: &Host, config: ShimConfig) -> ShimConfig {
     // A member that awaited a restore was hidden from clients.
     let fits = !last.environment.contains_key(base::flags::AWAITS_RESTORE)
         && last.user == config.launch.user
-        && !last.changes(&config.launch).iter().any(LaunchChange::is_of_program);
+        && (!last.changes(&config.launch).iter().any(LaunchChange::is_of_program)
+            || host.control.state().keeps_program(&config.node) && last.binary.exists());
     match last.again(&config.launch) {
         Ok(launch) if fits => ShimConfig { launch, ..config },
         _ => config,

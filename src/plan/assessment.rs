@@ -72,7 +72,9 @@ impl<'a> Assessment<'a> {
                 let obstacle = route::obstacle(node, desired.as_ref(), observation, history);
                 obstacle.map_or(Switch::Convert, Switch::Replace)
             });
-            let decision = if matches!(switch, Some(Switch::Replace(_))) {
+            let decision = if history.drained.contains(&node.name) && !is_renewed {
+                NodeDecision::Wait(WaitReason::Drained)
+            } else if matches!(switch, Some(Switch::Replace(_))) {
                 table::decision_switched(condition)
             } else if is_replaced {
                 table::decision_renewed(condition)
@@ -291,6 +293,7 @@ pub(crate) fn wait_note(
             let why = reason(observed.and_then(|observed| unknown(&observed.health)));
             (format!("its health is unknown: {why}"), "")
         }
+        WaitReason::Drained => ("its host is drained".to_owned(), ""),
         WaitReason::Starting => ("it is starting and is not ready yet".to_owned(), ""),
         WaitReason::NotHealthy => {
             (format!("it is running but unhealthy: {}", make_unhealthy(observed)), "")

@@ -68,6 +68,7 @@ impl PlanFixture {
             lineage: Fact::Known(None),
             nodes: [].into(),
             stopped: [].into(),
+            drained: [].into(),
             lost: [].into(),
             agents_calling_auth_status: Vec::new(),
             agents_without_conversion: Vec::new(),

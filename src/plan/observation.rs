@@ -410,6 +410,8 @@ pub struct History {
     pub nodes: BTreeMap<String, PastNode>,
     /// Nodes that the operator stopped; `apply` and `start` clear them first.
     pub stopped: BTreeSet<String>,
+    /// Nodes that a drain keeps stopped. They are replaced only at the operator's request (R10).
+    pub drained: BTreeSet<String>,
     /// The nodes on hosts confirmed lost, mapped to those hosts. No step waits for them.
     pub lost: BTreeMap<String, String>,
     /// The host and build of each agent whose delta recorder calls `AuthStatus` even while a member

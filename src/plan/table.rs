@@ -39,6 +39,7 @@ pub(crate) enum NodeDecision {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitReason {
+    Drained,
     ProcessUnknown,
     RecordUnknown,
     DirUnknown,

@@ -10,15 +10,15 @@ use tonic::{Request, Response, Status};
 use wire::agentpb::{
     AdmitWritesRequest, AdmitWritesResponse, AdoptRequest, ApplyRequest, ArchivesRequest,
     ArchivesResponse, BeginSuccessorResponse, CheckBackupsRequest, CheckBackupsResponse,
-    CreateBackupRequest, DefragmentRequest, DestroyRequest, EventsRequest, EventsResponse,
-    EvidenceRequest, EvidenceResponse, FoundRequest, FoundResponse, HelloRequest, HelloResponse,
-    ListBackupsRequest, ListBackupsResponse, LogChunk, MajorityRequest, MajorityResponse,
-    PauseRequest, PlanRequest, PlanResponse, PurgeArchiveRequest, PurgeArchiveResponse,
-    ReadBackupFileRequest, ReadBackupFileResponse, ReadLogsRequest, RecordDeltasRequest,
-    RecordDeltasResponse, RecoverRequest, ReportRequest, ReportResponse, RestartRequest,
-    ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse, StageSnapshotRequest,
-    StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse, StopRequest,
-    VerifyBackupRequest, agent_server::Agent,
+    CreateBackupRequest, DefragmentRequest, DestroyRequest, DrainRequest, EventsRequest,
+    EventsResponse, EvidenceRequest, EvidenceResponse, FoundRequest, FoundResponse, HelloRequest,
+    HelloResponse, ListBackupsRequest, ListBackupsResponse, LogChunk, MajorityRequest,
+    MajorityResponse, PauseRequest, PlanRequest, PlanResponse, PurgeArchiveRequest,
+    PurgeArchiveResponse, ReadBackupFileRequest, ReadBackupFileResponse, ReadLogsRequest,
+    RecordDeltasRequest, RecordDeltasResponse, RecoverRequest, ReportRequest, ReportResponse,
+    RestartRequest, ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse,
+    StageSnapshotRequest, StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse,
+    StopRequest, VerifyBackupRequest, agent_server::Agent,
 };
 
 use super::{audit, keys::KeyRelay, logs::send_log, readers, specs};
@@ -57,6 +57,7 @@ impl Agent for Service {
     type RestartStream = ProgressStream;
     type MoveLeaderStream = ProgressStream;
     type PauseStream = ProgressStream;
+    type DrainStream = ProgressStream;
     type RecoverStream = ProgressStream;
     type CreateBackupStream = ProgressStream;
     type VerifyBackupStream = ProgressStream;
@@ -276,6 +277,13 @@ impl Agent for Service {
         request: Request<wire::agentpb::MoveLeaderRequest>,
     ) -> Result<Response<Self::MoveLeaderStream>, Status> {
         self.router.submit(request, Call::MoveLeader).await
+    }
+
+    async fn drain(
+        &self,
+        request: Request<DrainRequest>,
+    ) -> Result<Response<Self::DrainStream>, Status> {
+        self.router.submit(request, Call::Drain).await
     }
 
     async fn pause(

@@ -264,6 +264,7 @@ pub(crate) async fn handshake(
         has_run_since_boot: cluster.host.has_run_since_boot() == Some(true),
         former: state.group.former.iter().copied().collect(),
         cluster_id: lineage.map_or(0, |lineage| lineage.cluster_id().get()),
+        boot_id: cluster.host.boot_id().unwrap_or_default(),
         serves: cluster.host.serves(),
         keeps_nodes_down: group.superseded.keeps_nodes_down().is_some(),
         must_choose: group.superseded.choice().is_some(),

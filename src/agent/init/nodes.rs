@@ -42,6 +42,12 @@ pub(super) fn describe_all(cluster: &AgentContext) -> Vec<String> {
     let line = |name: &String| {
         let desired = control.node(name).and_then(|record| record.desired);
         let text = match supervised.get(name) {
+            Some(node)
+                if control.is_drained(name)
+                    && matches!(node.state.borrow().phase, Phase::Stopped) =>
+            {
+                "is down: this host is drained. Run `etcd-manager undrain`".to_owned()
+            }
             Some(node) => describe(name, &node.state.borrow(), desired),
             None => host
                 .held_back()

@@ -2,14 +2,14 @@
 //! `LeaderElected` entry until it loses the Raft leadership. A new leader first waits until any
 //! membership change of its predecessor has taken effect or no longer can (R5, R15).
 
-use control::{ControlError, ControlState, Entry, Leadership};
+use control::{ControlError, ControlState, DrainPhase, Entry, Leadership};
 use spec::Goal;
 use tokio::time::{Duration, Instant};
 
 use crate::{
     group::connection::Target,
     progress::ProgressSender,
-    reconcile::{Reconciler, active::Active, allowance},
+    reconcile::{Reconciler, active::Active, allowance, drain::DrainProgress},
 };
 
 /// How long a membership change of the previous leader can stay in flight: the call's timeout plus
@@ -55,7 +55,10 @@ impl Reconciler {
         let state = self.cluster.control.state();
         let spec = self.cluster.spec().ok().flatten();
         self.cluster.host.keep_nodes(spec.as_deref()).await;
-        let is_hot = state.goal.is_some() || state.recovery.is_some();
+        let phase = state.drain.as_ref().map(|drain| drain.phase);
+        let is_hot = matches!(phase, Some(DrainPhase::Draining | DrainPhase::Returning))
+            || state.goal.is_some()
+            || state.recovery.is_some();
         self.cluster.host.hot.send_if_modified(|hot| std::mem::replace(hot, is_hot) != is_hot);
         if std::mem::replace(&mut self.followed_goal, state.goal_number) == state.goal_number {
             return;
@@ -102,6 +105,7 @@ impl Reconciler {
         }
         self.cluster.set_leader_term(None);
         self.active = None;
+        self.drain = DrainProgress::default();
         self.recovery.reset();
     }
 

@@ -29,11 +29,11 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Restarts(BTreeMap<String, (Instant, Duration)>);
 
 impl Restarts {
-    fn must_wait(&self, node: &str, now: Instant) -> bool {
+    pub(super) fn must_wait(&self, node: &str, now: Instant) -> bool {
         self.0.get(node).is_some_and(|(started, pause)| now < *started + *pause)
     }
 
-    fn started(&mut self, node: &str, now: Instant) {
+    pub(super) fn started(&mut self, node: &str, now: Instant) {
         self.0.retain(|_, (started, _)| now < *started + 2 * RESTART_PAUSE_MAX);
         let previous = self.0.get(node).map(|(_, pause)| *pause);
         let pause = base::Backoff::new(PAUSE_AFTER_START, RESTART_PAUSE_MAX).after(previous);
@@ -42,12 +42,21 @@ impl Restarts {
 }
 
 impl Reconciler {
-    /// Defers an apply that failed while a host is unreachable. It resumes automatically.
+    /// Defers an apply that failed while a host is unreachable or drained. It resumes automatically.
     pub(crate) async fn defer(&self, goal: &Goal, outcome: StepOutcome) -> StepOutcome {
         let StepOutcome::Over(GoalOutcome::Failed, reason) = outcome else { return outcome };
         // A rollback has already failed the goal, and a retry would fail again.
         if self.cluster.control.state().goal.is_none() {
             return StepOutcome::Over(GoalOutcome::Failed, reason);
+        }
+        if let (Some(drain), Goal::Converge(_)) = (&self.cluster.control.state().drain, goal)
+            && reason.starts_with("timed out")
+        {
+            let text = format!(
+                "{reason}; this resumes automatically after the drain of {}",
+                drain.holder()
+            );
+            return StepOutcome::Over(GoalOutcome::Postponed, text);
         }
         let (Some(_), Goal::Converge(_)) = (&self.cluster.group, goal) else {
             return StepOutcome::Over(GoalOutcome::Failed, reason);

@@ -13,6 +13,7 @@ use crate::{
     accounts::{self, read::Purpose},
     admission::Operation,
     cluster::AgentContext,
+    drain::decide::delays,
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
     reconcile::{Reconciler, StepOutcome, active::Active, run_step::only_fatal},
@@ -199,6 +200,11 @@ impl Reconciler {
         if self.cluster.control.state().recovery.as_ref().is_some_and(|it| !it.phase.has_opened()) {
             return Some(StepOutcome::Again);
         }
+        if let Some(drain) = &self.cluster.control.state().drain
+            && delays(drain, goal, prospect.plan, prospect.observation)
+        {
+            return Some(StepOutcome::Wait(format!("{} holds the drain lock", drain.holder())));
+        }
         let defragmenting = self.cluster.defragmenting();
         // A member looks unhealthy during defragmentation, and might be restarted for that.
         let concerns = |node: &str| prospect.chosen.subject().is_some_and(|(_, it)| it == node);
@@ -230,7 +236,7 @@ impl Reconciler {
         Some(StepOutcome::Over(GoalOutcome::Postponed, reason))
     }
 
-    /// Whether a deferred goal must still wait for a maintenance window.
+    /// Whether a deferred goal must still wait for a drain or a maintenance window.
     pub(crate) fn is_to_wait(
         &self,
         goal: &Goal,
@@ -238,6 +244,10 @@ impl Reconciler {
         plan: &Plan,
         observation: &Observation,
     ) -> bool {
+        let state = self.cluster.control.state();
+        if state.drain.as_ref().is_some_and(|drain| delays(drain, goal, plan, observation)) {
+            return true;
+        }
         let (Goal::Converge(options), Some(first)) = (goal, plan.steps.first()) else {
             return false;
         };

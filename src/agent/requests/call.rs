@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use wire::agentpb::{
-    AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, MoveLeaderRequest, PauseRequest,
-    RecoverRequest, RestartRequest, StartRequest, StopRequest,
+    AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, DrainRequest, MoveLeaderRequest,
+    PauseRequest, RecoverRequest, RestartRequest, StartRequest, StopRequest,
 };
 
 /// The timeout of a request that sets none.
@@ -22,6 +22,7 @@ pub(crate) enum Call {
     Restart(RestartRequest),
     MoveLeader(MoveLeaderRequest),
     Pause(PauseRequest),
+    Drain(DrainRequest),
     Recover(RecoverRequest),
     Defragment(DefragmentRequest),
 }
@@ -36,6 +37,7 @@ impl Call {
                 | Self::Adopt(_)
                 | Self::Stop(_)
                 | Self::Start(_)
+                | Self::Drain(_)
                 | Self::MoveLeader(_)
                 | Self::Defragment(_)
         )
@@ -61,6 +63,7 @@ impl Call {
             Self::Destroy(request) => request.timeout_ms,
             Self::Start(request) => request.timeout_ms,
             Self::Restart(request) => request.timeout_ms,
+            Self::Drain(request) => request.timeout_ms,
             Self::Pause(request) => request.timeout_ms,
             Self::Recover(request) => request.timeout_ms,
             // These are bounded by the timeouts of their own calls.

@@ -8,13 +8,13 @@ use spec::Goal;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::StreamExt;
 use wire::agentpb::{
-    Progress,
+    DrainRequest, Progress,
     progress::{Kind, Outcome},
 };
 
 use crate::{
     cluster::AgentContext,
-    progress::{Origin, ProgressStream, outcome_of, superseded_by},
+    progress::{Origin, ProgressStream, ended, outcome_of, superseded_by},
     requests::{Call, RequestRouter},
 };
 
@@ -30,6 +30,8 @@ const LOST_BEFORE: &str = "lost contact with the leader agent before the request
      status`, then try again";
 
 const LOST_RECOVERY: &str = "lost contact with the leader agent. If `etcd-manager status` shows the operation in progress, the next leader continues it: run the same command to follow it";
+
+const LOST_DRAIN: &str = "timed out without an answer from a leader agent; `etcd-manager status` shows whether the host is drained";
 
 /// A request that is being relayed.
 #[derive(Debug)]
@@ -59,6 +61,22 @@ pub(crate) async fn relay(
     relayed: Relayed,
 ) {
     let Relayed { call, from, requester, deadline } = relayed;
+    if let Call::Drain(request) = call {
+        let relayed = relay_drain(&router, lines, &listener, request, from, &requester, deadline);
+        let is_late = tokio::select! {
+            biased;
+            () = listener.closed() => false,
+            ended = tokio::time::timeout_at(deadline + LAST_LINE_MAX, Box::pin(relayed)) => ended != Ok(true),
+        };
+        if is_late {
+            let last = Progress {
+                outcome: Outcome::Failed.into(),
+                ..line(Kind::End, LOST_DRAIN.to_owned())
+            };
+            drop(listener.send(last).await);
+        }
+        return;
+    }
     let goal = loop {
         // A recovery is no goal. Its leader learns of an interrupt by the end of the stream.
         let is_recovery = matches!(call, Call::Recover(_));
@@ -101,6 +119,44 @@ pub(crate) async fn relay(
     let last = Progress { outcome: outcome.into(), goal, ..line(Kind::End, text) };
     // The send fails only if the client has disconnected.
     drop(listener.send(last).await);
+}
+
+/// Repeats a drain with each new leader, because the leader's own host may be the one that reboots.
+/// Returns false at the deadline.
+async fn relay_drain(
+    router: &RequestRouter,
+    mut lines: ProgressStream,
+    listener: &mpsc::Sender<Progress>,
+    mut request: DrainRequest,
+    from: Origin,
+    requester: &str,
+    deadline: Instant,
+) -> bool {
+    let cluster = &router.cluster;
+    loop {
+        let leader = cluster.control.state().group.leader;
+        let has_ended = tokio::select! {
+            biased;
+            passed = pass_lines(cluster, lines, listener, from) => matches!(passed, Passed::Ended),
+            () = cluster.until(|state| state.group.leader != leader) => false,
+        };
+        // A forwarding agent repeats the request itself.
+        if has_ended || from != Origin::Operator {
+            return true;
+        }
+        lines = loop {
+            tokio::time::sleep(AGAIN_PAUSE).await;
+            request.timeout_ms = base::millis(deadline.saturating_duration_since(Instant::now()));
+            if request.timeout_ms == 0 {
+                return false;
+            }
+            match router.to_leader(Call::Drain(request.clone()), from, requester).await {
+                Ok(lines) => break lines,
+                Err(status) if status.code() == tonic::Code::Aborted && !request.dry_run => {}
+                Err(status) => break ended(Outcome::Refused, status.message().to_owned()),
+            }
+        };
+    }
 }
 
 /// Relays lines until the stream ends or the client disconnects.

@@ -1,6 +1,6 @@
 //! Turns a request that has reached the leader agent into a goal, or starts the task that handles it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use base::ErrorChain;
 use plan::{Fact, Process};
@@ -15,7 +15,7 @@ use crate::{
     maintenance::space,
     progress::{ProgressStream, ended},
     recovery,
-    requests::{Call, RequestRouter, adopt, leader, load_draft, nodes, pause, rejected},
+    requests::{Call, RequestRouter, adopt, drain, leader, load_draft, nodes, pause, rejected},
 };
 
 /// A request that has reached the leader agent.
@@ -56,9 +56,9 @@ impl RequestRouter {
                 }
                 goal(Goal::Destroy { cluster })
             }
-            Call::Start(request) => goal(Goal::Start { nodes: self.named(request.nodes)? }),
+            Call::Start(request) => goal(Goal::Start { nodes: self.startable(request.nodes)? }),
             Call::Restart(RestartRequest { node, .. }) => {
-                let named = self.named(vec![node.clone()])?;
+                let named = self.startable(vec![node.clone()])?;
                 if let Some(why) = nodes::stopped_quorum(&cluster.control.state(), &named) {
                     return Ok(end(Outcome::Refused, format!("cannot restart {node}: {why}")));
                 }
@@ -73,9 +73,33 @@ impl RequestRouter {
             Call::Pause(request) => {
                 Prepared::Handled(pause::begin(cluster, request, requester.to_owned(), timeout))
             }
+            Call::Drain(request) => Prepared::Handled(drain::begin(
+                cluster,
+                &*self.spec()?,
+                request,
+                requester,
+                timeout,
+            )?),
             Call::Recover(request) => Prepared::Handled(recovery::begin(cluster, request, timeout)),
             Call::Defragment(request) => Prepared::Handled(space::begin(cluster, request)),
         })
+    }
+
+    /// Like `named`, but refuses drained nodes. An empty list means all other nodes.
+    fn startable(&self, names: Vec<String>) -> Result<BTreeSet<String>, Status> {
+        let (state, is_all) = (self.cluster.control.state(), names.is_empty());
+        let (drained, others): (BTreeSet<_>, BTreeSet<_>) =
+            self.named(names)?.into_iter().partition(|node| state.is_drained(node));
+        match drained.first().zip(state.drain.as_ref()) {
+            Some((node, drain)) if !is_all || others.is_empty() => {
+                let text = format!(
+                    "{node} is drained; to start it, run `etcd-manager {}`",
+                    drain.undrain()
+                );
+                Err(Status::failed_precondition(text))
+            }
+            _ => Ok(others),
+        }
     }
 
     async fn prepare_adoption(&self, request: &AdoptRequest) -> Prepared {

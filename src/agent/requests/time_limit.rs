@@ -30,7 +30,8 @@ impl TimeLimit {
     pub(super) fn of(call: &Call) -> Option<Self> {
         match call {
             Call::Apply(request) if request.timeout_per_step => None,
-            Call::MoveLeader(_) | Call::Defragment(_) => None,
+            // `relay_drain` enforces the limit of a drain.
+            Call::MoveLeader(_) | Call::Defragment(_) | Call::Drain(_) => None,
             _ => Some(Self {
                 timeout: call.timeout(),
                 cancels: matches!(call, Call::Recover(request) if request.restores),

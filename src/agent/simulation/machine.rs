@@ -96,6 +96,10 @@ impl Machine for FakeMachine {
         }
     }
 
+    fn boot_id(&self) -> String {
+        self.index.to_string()
+    }
+
     fn new_uuid(&self) -> Uuid {
         Uuid::from_u128(self.world.lock().rng.random())
     }

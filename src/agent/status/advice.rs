@@ -89,10 +89,12 @@ impl Situation {
             .or_else(|| quorum_loss::grounds(&voters, observation));
         let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
         let was_rolled_back = state.settled.as_ref().is_some_and(|last| last.rolled_back.is_some());
-        let stopped = state.stopped();
+        let stopped = &state.stopped() - &state.drained();
         let lacks_data = |name: &String| {
             let dir = observation.node(name).and_then(|node| node.data_dir.known());
-            members.contains(name) && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
+            members.contains(name)
+                && !state.is_drained(name)
+                && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
         };
         let stopped = spec.nodes.iter().map(|node| &node.name).filter(|it| stopped.contains(*it));
         let stopped: Vec<String> = stopped.cloned().collect();

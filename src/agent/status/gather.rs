@@ -39,6 +39,9 @@ pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
         return report;
     }
     let mut report = Box::pin(gather_managed(cluster)).await;
+    if let Some(drain) = &cluster.control.state().drain {
+        super::drain::add(&mut report, drain, cluster.now_ms());
+    }
     if let Ok(Some(spec)) = cluster.spec() {
         let (state, bundle) = (cluster.control.state(), certificate_dirs::bundle(cluster, &spec));
         report.client_certificates =
@@ -200,6 +203,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         }),
         unconfirmed_restarts: unconfirmed_restarts(state),
         maintenance: Vec::new(),
+        drain: state.drain.as_ref().map(|it| super::drain::report(it, cluster.now_ms())),
         paused: state.paused.as_ref().map(|pause| PauseReport {
             since_ms: pause.since_ms,
             reason: pause.reason.clone(),

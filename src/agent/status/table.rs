@@ -147,6 +147,7 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
         page.labelled("note:", Tone::Plain, &point.text);
     }
     let mut lines = vec![progress_line(report, view)];
+    lines.extend(report.drain.as_ref().map(|drain| drain.text.clone()));
     lines.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
     if let Some(last) = report.last.as_ref().filter(|_| !report.converged && report.goal.is_none())
         && last.rolled_back.is_some()

@@ -128,6 +128,7 @@ pub(crate) fn report() -> StatusReport {
             at_ms: 1000,
             released: false,
         }),
+        drain: None,
         paused: Some(PauseReport {
             since_ms: 1_000,
             reason: "moving racks".to_owned(),

@@ -9,7 +9,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
         "Change",
         &["plan", "apply", "edit", "check", "spec", "member", "user", "migrate-v2", "destroy"],
     ),
-    ("Operate", &["start", "stop", "restart", "leader", "pause", "resume", "defrag"]),
+    (
+        "Operate",
+        &["start", "stop", "restart", "drain", "undrain", "leader", "pause", "resume", "defrag"],
+    ),
     ("Observe", &["status", "top", "dashboard", "events", "logs", "doctor", "support-bundle"]),
     ("Protect", &["backup", "restore", "recover", "readdress", "report", "control", "archives"]),
     ("Other", &["ctl", "endpoints", "env", "flags", "explain", "agent", "version", "help"]),

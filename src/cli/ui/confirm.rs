@@ -1,5 +1,5 @@
 //! Shows the plan of a dangerous change on a terminal, and asks before it is sent. Without a
-//! terminal, and with `--yes`, nothing here contacts the agent or prints.
+//! terminal, and with `--yes`, the only output is a warning from `stop`.
 
 mod dangers;
 
@@ -10,11 +10,15 @@ use ops::{
     reporter::Reporter,
 };
 use spec::Loaded;
+use tokio::time::{Duration, timeout};
 use tonic::transport::Channel;
 use wire::agentpb::{PlanRequest, agent_client::AgentClient};
 
 pub(crate) use self::dangers::dangers;
 use crate::ui::Ui;
+
+/// The longest delay that a mere warning may cause.
+const WARNING_MAX: Duration = Duration::from_secs(5);
 
 /// Whether dangerous changes need an answer.
 pub(crate) fn asks(ui: &Ui) -> bool {
@@ -82,6 +86,12 @@ pub(crate) async fn before_stop(
     ui: &mut Ui,
 ) -> Result<(), Failure> {
     if !asks(ui) {
+        if !nodes.is_empty()
+            && let Ok(Ok(report)) = timeout(WARNING_MAX, connect::status(agent)).await
+            && let Some(danger) = outage(&report, nodes)
+        {
+            ui.error(&format!("warning: this {danger}. For maintenance, use `etcd-manager drain`, which checks the quorum first"));
+        }
         return Ok(());
     }
     let report = connect::status(agent).await?;

@@ -202,6 +202,7 @@ impl ControlState {
                 record.wal_dir.clone_from(wal_dir);
                 record.moving = None;
                 record.host = Some(host.to_owned()).filter(|host| !host.is_empty());
+                self.note_drained_start(node, host);
             }
             Task::Stop { for_good: true } | Task::Archive { .. } => record.desired = Some(false),
             Task::Move { relocation, label } => {
@@ -227,11 +228,11 @@ impl ControlState {
 }
 
 impl ControlState {
-    /// Nodes that the operator stopped.
+    /// Nodes that the operator stopped or drained.
     #[must_use]
     pub fn stopped(&self) -> BTreeSet<String> {
         let stopped = self.nodes.iter().filter(|(_, node)| node.desired == Some(false));
-        stopped.map(|(name, _)| name.clone()).collect()
+        stopped.map(|(name, _)| name.clone()).chain(self.drained()).collect()
     }
 
     pub(crate) fn formed_mut(&mut self) -> Result<&mut Lineage, Rejected> {
@@ -259,6 +260,7 @@ impl ControlState {
         let lineage = self.formed_mut()?;
         lineage.joined.remove(node);
         lineage.left.insert(node.to_owned());
+        self.retain_drained(|other| other != node);
         let record = self.node_mut(node);
         *record = NodeRecord { ended_run: record.ended_run, ..NodeRecord::default() };
         Ok(())

@@ -21,7 +21,7 @@ pub struct Event {
     pub number: u64,
     /// Wall time on the proposing agent, in milliseconds since 1970.
     pub at_ms: u64,
-    /// `spec`, `request`, `settled`, `step`, `lineage`, `member`, `node`, `pause`, `leader`, `agent`, `recovery`, `backup` or `corruption`.
+    /// `spec`, `request`, `settled`, `step`, `lineage`, `member`, `node`, `pause`, `drain`, `leader`, `agent`, `recovery`, `backup` or `corruption`.
     pub kind: String,
     /// The host of the deciding agent; empty for an embedded agent.
     pub host: String,
@@ -105,6 +105,7 @@ impl ControlState {
             }
             Entry::Recovery(entry) => ("recovery", self.recovery_line(entry)?, outcome_of(entry)),
             Entry::Backup(entry) => entry.event(),
+            Entry::Drain(entry) => entry.event(),
             Entry::Trust(entry) => entry.event(),
             Entry::Divergence { entry, .. } => entry.event(),
             Entry::LeaderElected { term, .. } => {
@@ -136,6 +137,7 @@ impl ControlState {
     fn circumstances(&self, entry: &Entry) -> (String, String) {
         let none = String::new;
         match entry {
+            Entry::Drain(entry) => (entry.why().to_owned(), none()),
             Entry::Intent { reason, .. } => (reason.clone(), none()),
             Entry::Outcome { text, .. } => (self.intent_reason.clone(), text.clone()),
             Entry::Settled { reason, .. }

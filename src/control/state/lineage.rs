@@ -139,6 +139,7 @@ impl ControlState {
         (self.deferred, self.backup, self.awaits_restore) = (None, None, false);
         self.accounts = super::AccountRecord::default();
         self.trust.ca = None;
+        self.drain = None;
         if is_released {
             self.nodes.clear();
         }
@@ -174,6 +175,8 @@ impl ControlState {
              it to"
         } else if is_changed {
             "its members have changed since adoption, so its previous setup no longer matches"
+        } else if self.drain.is_some() {
+            "a host is drained. Run `etcd-manager undrain` there first"
         } else if is_busy {
             "another operation is in progress. Wait for it to finish and try again"
         } else {
@@ -260,8 +263,14 @@ impl ControlState {
         }
     }
 
-    /// Clears the stopped flag of the nodes that `goal` asks to run.
+    /// Clears the stopped flag of the nodes that `goal` asks to run. Drained nodes that it stops get
+    /// the flag here, because they need no task.
     pub(crate) fn forget_stops(&mut self, goal: &Goal) {
+        if let Goal::Stop { nodes } = goal {
+            for name in &self.drained() & nodes {
+                self.node_mut(&name).desired = Some(false);
+            }
+        }
         for (name, node) in &mut self.nodes {
             let taken_back = match goal {
                 Goal::Converge(options) => options.only.is_empty() || options.only.contains(name),

@@ -187,6 +187,7 @@ impl ControlState {
                 record.moving = None;
             }
         }
+        self.retain_drained(|node| lineage.member(node).is_some());
         self.lost.extend(lost);
         self.lineage = Some(LineageRecord { lineage, phase: BootstrapPhase::Formed });
         // Grow the cluster back to the spec, unless the spec's last apply was incomplete.

@@ -1,6 +1,7 @@
 //! The methods of [`Host`] that a simulated machine answers instead, if one is attached.
 
 use base::{ClusterId, MemberId};
+use supervise::process::ProcessId;
 use uuid::Uuid;
 
 use super::Host;
@@ -37,6 +38,15 @@ impl Host {
                 tracing::warn!("cannot reset the restart back-off of {name}: {reason}");
             }
         }
+    }
+
+    /// The kernel's boot ID, or `None` if it cannot be read.
+    pub fn boot_id(&self) -> Option<String> {
+        #[cfg(feature = "simulation")]
+        if let Some(machine) = self.machine.get() {
+            return Some(machine.boot_id());
+        }
+        Some(ProcessId::of(i32::try_from(std::process::id()).ok()?).ok()?.boot)
     }
 
     /// A random UUID for a new cluster.

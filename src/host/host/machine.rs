@@ -24,5 +24,6 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
     fn node_names(&self) -> Vec<String>;
     fn running_member(&self, node: &str) -> Option<(ClusterId, MemberId)>;
     fn reset_backoff(&self);
+    fn boot_id(&self) -> String;
     fn new_uuid(&self) -> Uuid;
 }

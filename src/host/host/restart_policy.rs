@@ -38,7 +38,9 @@ impl RestartPolicy for CommittedPolicy {
     }
 
     fn is_desired(&self, node: &str) -> bool {
-        self.host.upgrade().is_some_and(|host| host.control.state().is_desired(node))
+        self.host.upgrade().is_some_and(|host| {
+            host.control.state().is_desired_in_boot(node, host.boot_id().as_deref())
+        })
     }
 
     fn is_adopted(&self) -> bool {

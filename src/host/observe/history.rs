@@ -23,6 +23,7 @@ pub fn history(state: &ControlState) -> History {
         lineage: Fact::Known(state.lineage().cloned()),
         nodes: recorded.collect(),
         stopped: state.stopped(),
+        drained: state.drained(),
         lost: state.lost.clone(),
         agents_calling_auth_status: state.group.lacking(SAFE_AUTH_STATUS_VERSION),
         agents_without_conversion: state.group.lacking(CONVERSION_VERSION),

@@ -48,6 +48,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("Restart", "restart", Operation(Goal, |it| Some(decode::<pb::RestartRequest>(it).node))),
     ("MoveLeader", "leader", Operation(LastLine, |it| Some(decode::<pb::MoveLeaderRequest>(it).node))),
     ("Pause", "pause", Operation(LastLine, pause)),
+    ("Drain", "drain", Operation(Goal, drain)),
     ("Defragment", "defrag", Operation(LastLine, defragment)),
     ("CreateBackup", "backup-create", Operation(LastLine, no_details)),
     ("VerifyBackup", "backup-verify", Operation(LastLine, |it| Some(decode::<pb::VerifyBackupRequest>(it).id))),
@@ -127,6 +128,19 @@ fn adopt(message: &[u8]) -> Option<String> {
 fn pause(message: &[u8]) -> Option<String> {
     let pb::PauseRequest { resume, reason, .. } = decode(message);
     Some(list(&[(resume, "resume"), (!reason.is_empty(), &format!("reason: {reason}"))]))
+}
+
+fn drain(message: &[u8]) -> Option<String> {
+    let request: pb::DrainRequest = decode(message);
+    let details = list(&[
+        (request.undrain, "undrain"),
+        (true, &request.host),
+        (request.until_reboot, "--until-reboot"),
+        (request.now, "--now"),
+        (request.allow_interruption, "--yes"),
+        (!request.reason.is_empty(), &format!("reason: {}", request.reason)),
+    ]);
+    (request.undrain || !request.dry_run).then_some(details)
 }
 
 fn defragment(message: &[u8]) -> Option<String> {

@@ -88,6 +88,10 @@ fn agents(page: &mut Page, cluster: &AgentContext, state: &ControlState) {
         state.applied,
     );
     page.gauge("paused", "Whether cluster changes are paused.", u8::from(state.paused.is_some()));
+    let drain = state.drain.as_ref();
+    page.gauge("drained", "Whether a host holds the drain lock.", u8::from(drain.is_some()));
+    let age = drain.map_or(0, |it| cluster.now_ms().saturating_sub(it.since_ms) / 1000);
+    page.gauge("drain_age_seconds", "Age of the drain lock; 0 without one.", age);
 }
 
 fn tasks(page: &mut Page, cluster: &AgentContext) {

@@ -76,6 +76,9 @@ fn obstacle(report: &StatusReport) -> Option<String> {
     if report.cluster.is_empty() {
         return None;
     }
+    if let Some(drain) = &report.drain {
+        return Some(drain.text.clone());
+    }
     if let Some(host) = report.hosts.iter().find(|host| !host.answers) {
         return Some(format!("the agent on {} is unreachable", host.host));
     }
