@@ -84,7 +84,8 @@ impl Reconciler {
     /// drift waits for an `apply`.
     pub(crate) async fn start_what_is_down(&mut self) -> Result<Option<Duration>, ControlError> {
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(Some(TICK)) };
-        let tick = if self.cluster.group.is_some() { TICK_MANY } else { TICK };
+        let tick =
+            if self.cluster.group.is_some() { self.cluster.cadence.pause(TICK_MANY) } else { TICK };
         let state = self.cluster.control.state();
         match (&state.deferred, &state.paused) {
             // A node started now would use the spec that is paused, not its previous configuration.
@@ -167,7 +168,8 @@ impl Reconciler {
             });
             return nodes.map(|(name, _)| name).collect();
         }
-        let observation = hosts::observe(&self.cluster, spec).await;
+        let answers = hosts::routine_poll(&self.cluster, spec).await;
+        let observation = hosts::merge_answers(&answers, &self.cluster.host.settings.manager, spec);
         let is_down =
             |process: &Fact<Process>| matches!(process, Fact::Known(Process::Stopped { .. }));
         let nodes = observation.nodes.into_iter();

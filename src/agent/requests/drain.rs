@@ -22,7 +22,7 @@ use crate::{
 
 /// Part of the refusal that an operator can overrule. The command line recognises it.
 pub const DRAIN_INTERRUPTS: &str = "the other hosts alone have no quorum";
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two notes about a wait.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const REASON_CHARS_MAX: usize = 200;
@@ -40,6 +40,7 @@ struct Attempts {
     request: DrainRequest,
     requester: String,
     deadline: Instant,
+    has_caught_up: bool,
     /// Whether this request has changed the lock, or has found that change in progress.
     has_started: bool,
 }
@@ -60,7 +61,14 @@ pub(super) fn begin(
     request.host = resolve(cluster, spec, &request.host)?;
     let (cluster, requester) = (cluster.clone(), requester.to_owned());
     let deadline = Instant::now() + timeout;
-    let attempts = Attempts { cluster, request, requester, deadline, has_started: false };
+    let attempts = Attempts {
+        cluster,
+        request,
+        requester,
+        deadline,
+        has_caught_up: false,
+        has_started: false,
+    };
     Ok(in_task(|progress| Box::pin(attempts.run(progress))))
 }
 
@@ -129,8 +137,9 @@ impl Attempts {
 
     async fn attempt(&mut self) -> Result<Turn, ControlError> {
         // A deposed leader must not answer from its old state.
-        if self.cluster.group.is_some() {
+        if !self.has_caught_up {
             self.cluster.control.catch_up().await?;
+            self.has_caught_up = true;
         }
         let Ok(Some(spec)) = self.cluster.spec() else {
             return Ok(Turn::Refused(NO_SPEC.to_owned()));
