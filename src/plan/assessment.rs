@@ -220,7 +220,7 @@ impl<'a> Assessment<'a> {
         }
     }
 
-    fn status(&self, node: &str) -> Option<&'a MemberStatus> {
+    pub(crate) fn status(&self, node: &str) -> Option<&'a MemberStatus> {
         self.observed(node).and_then(|observed| observed.status.known())
     }
 

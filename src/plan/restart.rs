@@ -206,7 +206,7 @@ fn best_successor<'n>(
         (storage.is_none_or(|it| !it.is_slow), preference)
     };
     let best = candidates.iter().copied().max_by_key(|&name| {
-        let applied = assessment.observed(name).and_then(|it| Some(it.status.known()?.applied));
+        let applied = assessment.status(name).map(|status| status.applied);
         let position = assessment.spec.nodes.iter().position(|node| node.name == name);
         (has_data(name), suitability(name), applied, std::cmp::Reverse(position))
     })?;

@@ -6,9 +6,7 @@ mod decide;
 use std::sync::Arc;
 
 use base::{ErrorChain, MemberId};
-use client::ClientOptions;
 use control::Entry;
-use host::MOVE_LEADER_MAX;
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::{ClusterSpec, Launch};
 use tokio::time::{Duration, Instant};
@@ -21,7 +19,7 @@ use crate::{
     hosts,
 };
 
-const POLL: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_secs(2);
 
 /// Only the leader agent acts.
 #[derive(Debug, Default)]
@@ -62,7 +60,7 @@ struct Contact {
 }
 
 async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
-    let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+    let answers = hosts::routine_poll(cluster, spec).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
     let state = cluster.control.state();
     let voter = |node: &NodeObservation| {
@@ -89,14 +87,8 @@ async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Voter<Contac
 /// Asks the leader to step down, records an event, and returns whether the target leads.
 async fn carry_out(cluster: &AgentContext, transfer: &Transfer<'_, Contact>) -> bool {
     let Transfer { from, to, cause } = *transfer;
-    let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
-    let leader = std::slice::from_ref(&from.contact.launch);
-    let moved = match host::client_of(&cluster.host, leader, options) {
-        Ok(client) => host::hand_over(&client, to.contact.member)
-            .await
-            .map_err(|error| ErrorChain(&error).to_string()),
-        Err(error) => Err(error.to_string()),
-    };
+    let moved =
+        host::transfer_leadership(&cluster.host, &from.contact.launch, to.contact.member).await;
     let millis = |voter: &Voter<Contact>| voter.fsync.map_or(0, base::millis);
     let (slow, fast) = (millis(from), millis(to));
     let (from, to) = (&from.name, &to.name);
@@ -107,8 +99,10 @@ async fn carry_out(cluster: &AgentContext, transfer: &Transfer<'_, Contact>) -> 
         Cause::Preference => ("leader preference", format!("from {from} to {to}")),
     };
     let text = match &moved {
-        Ok(_) => format!("{cause}: moved leadership {change}"),
-        Err(reason) => format!("{cause}: failed to move leadership {change}: {reason}"),
+        Ok(()) => format!("{cause}: moved leadership {change}"),
+        Err(error) => {
+            format!("{cause}: failed to move leadership {change}: {}", ErrorChain(&**error))
+        }
     };
     tracing::warn!("{text}");
     if let Err(error) = cluster.commit_as_leader(Entry::event(text)).await {

@@ -196,6 +196,10 @@ fn no_field_is_documented_that_is_not_there() {
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
         maintenance: vec![String::new()],
+        weak_points: spec::weak_points(
+            &[spec::Placement { node: "n1", host: "h1", zone: Some("a") }],
+            1,
+        ),
         ..report()
     };
     fields(&serde_json::to_value(report).unwrap(), &mut names);

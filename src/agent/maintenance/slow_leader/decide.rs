@@ -7,7 +7,7 @@ use spec::LeaderPreference;
 use tokio::time::{Duration, Instant};
 
 /// Slow observations needed in a row. They span at least three measurements of the disk.
-const SLOW_OBSERVATIONS: u32 = 5;
+const SLOW_OBSERVATIONS: u32 = 7;
 /// The target's disk must be this many times faster than the leader's, so that similar disks never trade leadership.
 const ADVANTAGE: u32 = 4;
 /// Minimum time between a transfer and the next attempt.
@@ -69,8 +69,9 @@ struct Record {
 pub(super) struct Detector {
     /// The leader, and when it was first observed.
     leader: Option<(String, Instant)>,
-    /// The leader's applied index in the previous observation. A voter that has reached it is caught up.
-    applied: u64,
+    /// The leader's applied index in the last two observations. A voter that has reached the older
+    /// one is caught up, because the hosts probe their members at different times.
+    applied: [u64; 2],
     slow_observations: u32,
     records: BTreeMap<String, Record>,
     backoffs: BTreeMap<String, Backoff>,
@@ -80,7 +81,7 @@ pub(super) struct Detector {
 impl Detector {
     /// Notes a gap in the observations. The cool-down and the back-offs continue.
     pub(super) fn suspend(&mut self) {
-        (self.leader, self.applied) = (None, 0);
+        (self.leader, self.applied) = (None, [0; 2]);
         for record in self.records.values_mut() {
             record.fit_since = None;
         }
@@ -123,7 +124,7 @@ impl Detector {
         let before = self.records.get(&voter.name).copied().unwrap_or_default();
         let fsync = voter.fsync.or(before.fsync);
         let is_fit = voter.is_healthy
-            && voter.applied >= self.applied
+            && voter.applied >= self.applied[0]
             && fsync.is_none_or(|it| it <= SLOW_FSYNC);
         Record { fsync, fit_since: is_fit.then_some(before.fit_since.unwrap_or(now)) }
     }
@@ -133,7 +134,7 @@ impl Detector {
         if self.leader.as_ref().is_none_or(|(name, _)| *name != leader.name) {
             (self.leader, self.slow_observations) = (Some((leader.name.clone(), now)), 0);
         }
-        self.applied = leader.applied;
+        self.applied = [self.applied[1], leader.applied];
         self.slow_observations = match leader.fsync {
             Some(fsync) if fsync > SLOW_FSYNC => self.slow_observations.saturating_add(1),
             Some(_) => 0,
@@ -288,13 +289,13 @@ mod tests {
     #[test]
     fn a_slow_preferred_leader_is_replaced_and_does_not_return_while_idle() {
         let made = attempts(3600, |second, all| {
-            if second <= 40 {
+            if second <= 60 {
                 *all = ranked([Some(2), Some(500), Some(9)]);
             }
             all[0].is_leader = false;
-            all[if second <= 40 { 1 } else { 2 }].is_leader = true;
+            all[if second <= 60 { 1 } else { 2 }].is_leader = true;
         });
-        assert_eq!(made, [(40, "n2".to_owned())]);
+        assert_eq!(made, [(60, "n2".to_owned())]);
     }
 
     #[test]
