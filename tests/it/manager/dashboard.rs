@@ -1,6 +1,7 @@
 //! The dashboard in Chromium, with a healthy, a degraded and a recovering cluster.
 
 mod page;
+mod usage;
 
 use std::{
     fs,

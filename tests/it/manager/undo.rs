@@ -4,6 +4,7 @@ mod concurrent;
 mod inexact;
 mod large;
 mod secured;
+mod usage;
 
 use std::{collections::BTreeMap, time::Duration};
 

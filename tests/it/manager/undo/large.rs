@@ -1,4 +1,4 @@
-//! Both commands stream. The suite uses a few thousand keys; the soak profile uses a million and so measures the memory limit.
+//! The commands stream. The suite uses a few thousand keys; the soak profile uses a million and so measures the memory limit.
 
 use anyhow::{Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
@@ -61,6 +61,9 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
     assert_eq!(first(&diff, "net")?["deleted"], count);
     note(&format!("backup diff took {} ms", first(&diff, "end")?["elapsed_ms"]));
     check_peak_memory("backup diff")?;
+    let usage = run(&managed, "backup usage --depth 1", 0)?;
+    ensure!(usage.contains("/app/"), "{usage}");
+    check_peak_memory("backup usage")?;
 
     let restore = format!("restore --prefix /app/ --revision {}", diagnostic - 1);
     let restored = json_lines(&managed, &format!("{restore} --confirm it"), 0)?;

@@ -4,7 +4,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{BACKUP, SOON, delete_app, grant, put, run, start};
-use crate::harness::{ctl, manager::Managed, oracle::{Kind, Version}, wait};
+use crate::harness::{
+    ctl,
+    manager::Managed,
+    oracle::{Kind, Version},
+    wait,
+};
 
 const MIB: u64 = 1 << 20;
 

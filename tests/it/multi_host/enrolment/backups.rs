@@ -91,6 +91,30 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
 }
 
 #[test]
+fn soak_only_operators_get_the_usage_of_encrypted_backups() -> Result<()> {
+    let site = Site::new(1)?;
+    let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
+    let run = |code, script: &str| site.expect(code, OPERATOR, script);
+    run(0, &format!("etcd-manager init prod 10.0.34.15 --auth --backup-to {NAS} && {NO_BALLAST}"))?;
+    site.join(0, 15)?;
+    run(0, &format!("{APPLY} && etcd-manager ctl put /hidden/a 1 && etcd-manager backup create"))?;
+    for machine in [OPERATOR, 15] {
+        let usage =
+            site.expect(0, machine, "cd /var/lib && etcd-manager backup usage --prefix /hidden")?;
+        ensure!(usage.out.contains("/hidden/a") && usage.out.contains("quota"), "{usage:?}");
+    }
+    let audit = run(0, "etcd-manager events --audit")?.out;
+    ensure!(audit.contains("backup-usage") && !audit.contains("/hidden"), "{audit}");
+    run(0, "etcd-manager pki issue bob --for reader")?;
+    let refused = run(
+        5,
+        "d=pki/people/bob; etcd-manager backup usage --cert $d/client.pem --key $d/client-key.pem --cacert $d/ca.pem",
+    )?;
+    ensure!(refused.out.is_empty() && refused.err.contains("operator role"), "{refused:?}");
+    Ok(())
+}
+
+#[test]
 fn soak_a_running_cluster_opts_in_without_ssh() -> Result<()> {
     let site = Site::new(1)?;
     let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
