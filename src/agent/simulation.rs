@@ -10,6 +10,7 @@ mod machine;
 mod network;
 mod node;
 mod operator;
+mod patching;
 mod process;
 mod schedule;
 mod tests;

@@ -6,8 +6,8 @@ use tokio::time::{Duration, sleep, timeout};
 use wire::agentpb::PauseRequest;
 
 use super::{
-    node::{BAD_SETTING, setting},
-    operator::{GOOD_SETTING, Operator, pause_request, recover_request},
+    node::{BAD_SETTING, Node, setting},
+    operator::{GOOD_SETTING, Operator, pause_request, recover_request, undrain},
     process::bring_up,
     world::{REPAIRS_PER_DAY, World},
 };
@@ -25,6 +25,8 @@ pub(super) async fn run(operator: &mut Operator) {
     for index in 0..operator.incarnations.len() {
         bring_up(&world, index);
     }
+    let have_finished = operator.wait_until(OPERATION_MAX, |world| world.patch_jobs == 0).await;
+    assert!(have_finished, "R19: a drain request never ends");
     sleep(Duration::from_secs(5)).await;
     await_idle(operator).await;
     let is_repaired =
@@ -38,7 +40,29 @@ pub(super) async fn run(operator: &mut Operator) {
     if operator.setting == BAD_SETTING {
         operator.setting = GOOD_SETTING;
     }
+    let holder = holder_to_undrain(&world.lock());
+    if let Some(host) = holder {
+        command(operator, undrain(&host)).await;
+    }
     converge(operator).await;
+    let is_released =
+        operator.wait_until(OPERATION_MAX, |world| world.log.state().drain.is_none()).await;
+    assert!(is_released, "R19: the drain lock is never released");
+    let is_steered =
+        operator.wait_until(OPERATION_MAX, |world| has_best_leader(world, operator.size)).await;
+    assert!(is_steered, "leadership never moves to the preferred member");
+}
+
+/// The drained host, unless its reboot must end the drain.
+fn holder_to_undrain(world: &World) -> Option<String> {
+    let drain = world.log.state().drain.as_ref()?;
+    let current = world.nodes[world.index_of(&drain.host)].boot_id();
+    drain.boot_id.as_ref().is_none_or(|it| *it == current).then(|| drain.host.clone())
+}
+
+fn has_best_leader(world: &World, size: usize) -> bool {
+    let best = world.nodes.iter().take(size).map(|it| it.preference).max();
+    (0..size).any(|it| world.is_etcd_leader(it) && Some(world.nodes[it].preference) == best)
 }
 
 /// Applies the operator's spec, after a recovery if one is needed. Restores only if no voter has data.
@@ -69,7 +93,7 @@ pub(super) async fn converge(operator: &mut Operator) {
 async fn command(operator: &Operator, call: Call) -> String {
     let response = timeout(OPERATION_MAX, operator.send(call)).await.expect("R19: a request ends");
     await_idle(operator).await;
-    response.unwrap_or_default()
+    response.unwrap_or_default().text
 }
 
 pub(super) fn is_idle(world: &World) -> bool {
@@ -105,10 +129,16 @@ fn survivors_of_disaster(world: &World) -> Option<usize> {
     (etcd.intact_voters(&world.nodes) < etcd.quorum()).then(|| seeds.count())
 }
 
-/// A voter without data whose replacement needs no operator: all others serve, and at most a change of settings is pending.
+/// A voter without data whose replacement needs no operator: all others serve or are drained, and at most a change of settings is pending.
 fn due_replacement(world: &World) -> Option<&str> {
     let (state, etcd) = (world.log.state(), world.etcd());
-    let mut down = (0..world.nodes.len()).filter(|it| world.serving(*it).is_none());
+    let is_available = |node: &Node| {
+        let is_drained = state.is_drained(&node.name)
+            && state.node(&node.name).is_some_and(|it| it.desired == Some(true));
+        etcd.voters().any(|it| node.holds(it.id)) && (is_drained || node.active_member().is_some())
+    };
+    let mut down = (0..world.nodes.len())
+        .filter(|it| world.serving(*it).is_none() && !is_available(&world.nodes[*it]));
     let (Some(index), None) = (down.next(), down.next()) else { return None };
     let node = &world.nodes[index];
     let is_lost = node.disk.member.is_none() && etcd.voters().any(|it| it.name == node.name);

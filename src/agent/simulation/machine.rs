@@ -24,6 +24,7 @@ use super::{
 pub(super) struct FakeMachine {
     pub(super) world: SharedWorld,
     pub(super) index: usize,
+    pub(super) boot_id: String,
     pub(super) host: Weak<Host>,
     pub(super) control: Control,
 }
@@ -71,6 +72,7 @@ impl Machine for FakeMachine {
         let mut world = self.world.lock();
         let from = world.nodes.iter().position(|it| it.name == leader.environment["ETCD_NAME"]);
         let from = from.filter(|it| world.can_reach(self.index, *it)).ok_or("unreachable")?;
+        world.check_steering(self.index, from, target);
         world.move_leader(from, target)
     }
 
@@ -97,7 +99,7 @@ impl Machine for FakeMachine {
     }
 
     fn boot_id(&self) -> String {
-        self.index.to_string()
+        self.boot_id.clone()
     }
 
     fn new_uuid(&self) -> Uuid {

@@ -9,7 +9,7 @@ use lineage::{
     RecordState, Refusal, Reservation,
 };
 use plan::DataDir;
-use spec::Launch;
+use spec::{Launch, LeaderPreference};
 use tokio::time::{Duration, Instant};
 
 /// A node exits right after its start if this is its `snapshot-count`.
@@ -77,6 +77,9 @@ pub(super) struct DataDisk {
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) host: String,
+    pub(super) preference: LeaderPreference,
+    /// Counts the reboots.
+    pub(super) boots: u32,
     pub(super) link: Link,
     pub(super) process: ProcessState,
     pub(super) started: Option<Instant>,
@@ -102,6 +105,10 @@ pub(super) struct Node {
 }
 
 impl Node {
+    pub(super) fn boot_id(&self) -> String {
+        format!("{}-{}", self.name, self.boots)
+    }
+
     pub(super) fn is_alive(&self) -> bool {
         matches!(self.process, ProcessState::Starting { .. } | ProcessState::Running)
     }

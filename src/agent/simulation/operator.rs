@@ -1,11 +1,15 @@
 //! The simulated operator, who edits the spec and sends requests to the leader agent.
 
+use spec::LeaderPreference;
 use tokio::{
     sync::oneshot,
     time::{Duration, Instant, timeout},
 };
 use tokio_stream::StreamExt as _;
-use wire::agentpb::{ApplyRequest, PauseRequest, RecoverRequest, progress::Kind};
+use wire::agentpb::{
+    ApplyRequest, DrainRequest, PauseRequest, RecoverRequest,
+    progress::{Kind, Outcome},
+};
 
 use super::{
     node::READY_TIMEOUT,
@@ -48,6 +52,11 @@ impl Operator {
                 "[[node]]\nname = '{}'\nhost = '{}'\nincarnation = {incarnation}\n",
                 node.name, node.host
             );
+            text += match node.preference {
+                LeaderPreference::Prefer => "leader = 'prefer'\n",
+                LeaderPreference::Any => "",
+                LeaderPreference::Avoid => "leader = 'avoid'\n",
+            };
         }
         Call::Apply(ApplyRequest {
             text,
@@ -72,27 +81,8 @@ impl Operator {
         })
     }
 
-    /// Sends a request. The receiver gets its last line, or closes if there is no leader or it crashes.
-    pub(super) fn send(&self, call: Call) -> oneshot::Receiver<String> {
-        let (sender, receiver) = oneshot::channel();
-        let mut world = self.world.lock();
-        world.note(format_args!("request {call:?}"));
-        let Some(agent) = world.log.leader.and_then(|it| world.agents.get(&it)) else {
-            return receiver;
-        };
-        let (router, shared) = (agent.router.clone(), self.world.clone());
-        world.spawner.spawn(&agent.crashed, async move {
-            let last = match Box::pin(router.to_leader(call, Origin::Agent, "operator")).await {
-                Ok(lines) => {
-                    let mut ends = lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End);
-                    ends.next().await.map_or_else(|| "the leader changed".to_owned(), |it| it.text)
-                }
-                Err(status) => status.message().to_owned(),
-            };
-            shared.lock().note(format_args!("response: {last}"));
-            drop(sender.send(last));
-        });
-        receiver
+    pub(super) fn send(&self, call: Call) -> oneshot::Receiver<Response> {
+        send(&self.world, call)
     }
 
     /// Checks the condition after every commit and tick. Returns whether it held in time.
@@ -111,6 +101,47 @@ impl Operator {
         }
         true
     }
+}
+
+/// The last line of a request's progress.
+#[derive(Default)]
+pub(super) struct Response {
+    pub(super) text: String,
+    pub(super) succeeded: bool,
+}
+
+/// Sends a request. The receiver closes if there is no leader or it crashes.
+pub(super) fn send(shared: &SharedWorld, call: Call) -> oneshot::Receiver<Response> {
+    let (sender, receiver) = oneshot::channel();
+    let mut world = shared.lock();
+    world.note(format_args!("request {call:?}"));
+    let Some(agent) = world.log.leader.and_then(|it| world.agents.get(&it)) else {
+        return receiver;
+    };
+    let (router, shared) = (agent.router.clone(), shared.clone());
+    world.spawner.spawn(&agent.crashed, async move {
+        let (succeeded, text) =
+            match Box::pin(router.to_leader(call, Origin::Agent, "operator")).await {
+                Ok(lines) => {
+                    let mut ends = lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End);
+                    let last =
+                        ends.next().await.map(|it| (it.outcome() == Outcome::Converged, it.text));
+                    last.unwrap_or_else(|| (false, "the leader changed".to_owned()))
+                }
+                Err(status) => (false, status.message().to_owned()),
+            };
+        shared.lock().note(format_args!("response: {text}"));
+        drop(sender.send(Response { text, succeeded }));
+    });
+    receiver
+}
+
+pub(super) fn drain_request(host: &str) -> DrainRequest {
+    DrainRequest { host: host.to_owned(), timeout_ms: TIMEOUT_MS, ..Default::default() }
+}
+
+pub(super) fn undrain(host: &str) -> Call {
+    Call::Drain(DrainRequest { undrain: true, ..drain_request(host) })
 }
 
 /// No simulated host is ever rolled back, so `--trust-records` is truthful.

@@ -24,11 +24,13 @@ use super::{
     world::{Agent, STATE_DIR, SharedWorld, delay},
 };
 use crate::{
+    background,
     cluster::AgentContext,
     group::{
         AgentGroup, joining::Joining, peers::Peers, superseded::Superseded,
         transport::RaftTransport,
     },
+    maintenance::slow_leader::SlowLeader,
     reconcile::{REQUESTS_MAX, Reconciler},
     recovery::salvage::FromBackups,
     requests::RequestRouter,
@@ -83,6 +85,7 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     let machine = FakeMachine {
         world: shared.clone(),
         index,
+        boot_id: node.boot_id(),
         host: Arc::downgrade(&cluster.host),
         control: cluster.control.clone(),
     };
@@ -95,6 +98,10 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     let salvager = Arc::new(FromBackups(cluster.clone()));
     spawner.spawn(&crashed, host::run_tasks(cluster.host.clone(), salvager));
     spawner.spawn(&crashed, follow_log(shared.clone(), index));
+    if world.has_preference() {
+        spawner
+            .spawn(&crashed, Box::pin(background::drive(SlowLeader::default(), cluster.clone())));
+    }
     // A proposal can be committed after its proposer has crashed.
     let shared = shared.clone();
     spawner.spawn(&CancellationToken::new(), async move {

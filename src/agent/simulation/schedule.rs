@@ -4,12 +4,15 @@ use control::recovery::Phase;
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use tokio::time::{Duration, Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use wire::agentpb::{PauseRequest, RestartRequest, StartRequest, StopRequest};
+use wire::agentpb::{DrainRequest, PauseRequest, RestartRequest, StartRequest, StopRequest};
 
 use super::{
     heal,
     node::{BAD_SETTING, DataDisk, Link},
-    operator::{GOOD_SETTING, Operator, TIMEOUT_MS, pause_request, recover_request},
+    operator::{
+        GOOD_SETTING, Operator, TIMEOUT_MS, drain_request, pause_request, recover_request, undrain,
+    },
+    patching::{JOB_TIMEOUT, patch_all, start_job},
     process::bring_up,
     world::{SharedWorld, TICK, World, delay},
 };
@@ -31,6 +34,8 @@ enum Request {
     Resume,
     Recover,
     Restore,
+    Drain,
+    Undrain,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -51,10 +56,12 @@ enum Event {
     Fault(Fault),
     /// The same fault on a majority of the hosts.
     Disaster(Fault),
+    /// Patch jobs on this many hosts.
+    Patch(usize),
 }
 
 /// The events and their weights.
-const EVENTS: [(Event, u32); 20] = [
+const EVENTS: [(Event, u32); 24] = [
     (Event::Request(Request::GoodSetting), 3),
     (Event::Request(Request::BadSetting), 5),
     (Event::Request(Request::Resize), 2),
@@ -66,6 +73,10 @@ const EVENTS: [(Event, u32); 20] = [
     (Event::Request(Request::Resume), 1),
     (Event::Request(Request::Recover), 1),
     (Event::Request(Request::Restore), 4),
+    (Event::Request(Request::Drain), 3),
+    (Event::Request(Request::Undrain), 1),
+    (Event::Patch(1), 2),
+    (Event::Patch(3), 2),
     (Event::Fault(Fault::Election), 2),
     (Event::Fault(Fault::Interrupt), 1),
     (Event::Fault(Fault::AgentCrash), 3),
@@ -96,11 +107,26 @@ pub(super) async fn run(operator: &mut Operator) {
         world.log.churn_percent = *[0, 0, 3, 15].choose(&mut world.rng).unwrap();
         world.rng.random_range(1..=6)
     };
+    let opening: usize = world.lock().rng.random_range(0..8);
+    match opening {
+        0 if operator.setting != BAD_SETTING => patch_all(operator).await,
+        // A drain that starts among faults rarely gets the lock.
+        1 | 2 => {
+            let request = drain_request(&world.lock().nodes[opening].host);
+            drop(operator.send(Call::Drain(request)).await);
+        }
+        _ => {}
+    }
     for _ in 0..count {
         let (event, index) = choose_event(&mut world.lock());
         match event {
             Event::Request(request) => send(operator, request, index),
             Event::Fault(fault) => inject(&world, fault, index),
+            Event::Patch(jobs) => {
+                for host in index..index + jobs {
+                    start_job(&world, host % operator.incarnations.len(), JOB_TIMEOUT);
+                }
+            }
             Event::Disaster(fault) => {
                 let hosts = world.lock().nodes.len();
                 // The survivors then lack the last writes.
@@ -164,6 +190,8 @@ async fn await_trigger(operator: &Operator) {
 fn send(operator: &mut Operator, request: Request, index: usize) {
     let (node, timeout_ms) = (operator.world.lock().nodes[index].name.clone(), TIMEOUT_MS);
     let hosts = operator.incarnations.len();
+    let host = operator.world.lock().nodes[index].host.clone();
+    let holder = operator.world.lock().log.state().drain.as_ref().map(|it| it.host.clone());
     match request {
         Request::GoodSetting => {
             operator.setting = GOOD_SETTING + operator.world.lock().rng.random_range(0..3);
@@ -184,6 +212,10 @@ fn send(operator: &mut Operator, request: Request, index: usize) {
         Request::Resume => Call::Pause(PauseRequest { resume: true, ..pause_request() }),
         Request::Recover => Call::Recover(recover_request()),
         Request::Restore => operator.restore(),
+        Request::Drain => {
+            Call::Drain(DrainRequest { allow_interruption: true, ..drain_request(&host) })
+        }
+        Request::Undrain => undrain(&holder.unwrap_or(host)),
     }));
 }
 
@@ -204,11 +236,7 @@ fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
         Fault::AgentCrash => world.crash_agent(index),
         Fault::NodeCrash => node.crash(),
         Fault::Partition => node.link = Link::Isolated,
-        Fault::PowerCut => {
-            node.crash();
-            (node.link, node.has_run_since_boot) = (Link::PoweredOff, false);
-            world.crash_agent(index);
-        }
+        Fault::PowerCut => world.power_off(index),
         Fault::DiskLoss => {
             node.crash();
             node.disk = DataDisk::default();

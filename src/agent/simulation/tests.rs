@@ -5,17 +5,21 @@ use std::{collections::BTreeMap, ops::Range};
 use super::run;
 
 /// The quick run must reach each of these, or its checks would pass without having been tested.
-const REQUIRED_COVERAGE: [&str; 10] = [
+const REQUIRED_COVERAGE: [&str; 14] = [
     "automatic recovery",
     "automatic replacement",
     "failed recovery",
     "manual recovery",
+    "new leader during a drain",
     "new leader during a recovery",
     "new leader during a step",
+    "reboot of all hosts",
     "recovery with pending settings",
     "replacement with pending settings",
     "restore",
     "rollback",
+    "suspended drain",
+    "transfer by preference",
 ];
 
 fn variable(name: &str) -> Option<u64> {

@@ -16,6 +16,7 @@ use base::{Epoch, MemberId};
 use control::simulation::Replica;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use spec::LeaderPreference;
 use tokio::time::{Duration, Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -53,6 +54,8 @@ pub(super) struct World {
     pub(super) log: ControlLog,
     history: History,
     pub(super) rounds_since_step: u32,
+    /// The number of unfinished patch jobs.
+    pub(super) patch_jobs: usize,
     pub(super) trace: Vec<String>,
     pub(super) coverage: BTreeSet<&'static str>,
 }
@@ -77,13 +80,19 @@ impl World {
     pub(super) fn new(seed: u64, spawner: Spawner) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let count = if rng.random_ratio(1, 6) { 5 } else { 3 };
-        let nodes: Vec<Node> = (1..=count)
+        let mut nodes: Vec<Node> = (1..=count)
             .map(|n| Node {
                 name: format!("n{n}"),
                 host: format!("192.0.2.{n}"),
                 ..Node::default()
             })
             .collect();
+        if rng.random_ratio(1, 5) {
+            for preference in [LeaderPreference::Avoid, LeaderPreference::Prefer] {
+                let index = rng.random_range(0..nodes.len());
+                nodes[index].preference = preference;
+            }
+        }
         Self {
             is_automatic: rng.random_ratio(3, 4),
             rng,
@@ -95,6 +104,7 @@ impl World {
             generations: BTreeMap::new(),
             history: History::default(),
             rounds_since_step: 0,
+            patch_jobs: 0,
             trace: Vec::new(),
             coverage: BTreeSet::new(),
         }
@@ -126,6 +136,10 @@ impl World {
     pub(super) fn serving(&self, index: usize) -> Option<&Generation> {
         let stored = self.nodes[index].active_member()?;
         self.generations.get(&stored.epoch).filter(|it| it.leader.is_some())
+    }
+
+    pub(super) fn has_preference(&self) -> bool {
+        self.nodes.iter().any(|it| it.preference != LeaderPreference::Any)
     }
 
     pub(super) fn is_etcd_leader(&self, index: usize) -> bool {

@@ -3,7 +3,7 @@
 
 use base::MemberId;
 use control::{
-    ControlState, Entry, RestartOutcome,
+    ControlState, DrainEntry, DrainPhase, Entry, RestartOutcome, Task,
     recovery::{Recovery, RecoveryEntry, RecoveryRequest},
 };
 use lineage::Loss;
@@ -22,12 +22,17 @@ const REACTION_TIME: Duration = Duration::from_secs(15);
 /// Longer than the delivery of a committed entry takes.
 const DELIVERY_MAX: Duration = Duration::from_millis(1200);
 
+/// The least time between two transfers by one leader agent.
+const COOL_DOWN: Duration = Duration::from_secs(5 * 60);
+
 #[derive(Default)]
 pub(super) struct History {
     step_started: Option<Instant>,
     paused_since: Option<Instant>,
     recovery_started: Option<Instant>,
     automatic_recoveries: usize,
+    /// The last transfer by preference since an agent was elected.
+    last_steering: Option<Instant>,
 }
 
 impl World {
@@ -63,7 +68,14 @@ impl World {
                     assert!(!is_recovering, "R19: a step starts during a recovery: {step}");
                 }
             }
+            Entry::LeaderElected { .. } => self.history.last_steering = None,
+            Entry::Drain(change) => self.check_drain(change, &state),
+            // The steps of a drain have no intent.
+            Entry::Task { node, task: Task::Stop { .. }, .. } if state.is_drained(node) => {
+                self.history.step_started = Some(Instant::now());
+            }
             Entry::AutoReplaced { node, .. } => {
+                assert!(!state.is_drained(node), "R10: {node} is replaced while it is drained");
                 assert!(self.is_automatic, "{node} is replaced automatically in mode `ask`");
                 let earlier = state.replaced.iter().filter(|it| it.node == *node).count();
                 assert!(earlier < REPAIRS_PER_DAY, "R16: {node} is replaced too often");
@@ -80,6 +92,55 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    fn check_drain(&mut self, change: &DrainEntry, state: &ControlState) {
+        match change {
+            DrainEntry::Lock { drain, .. } => {
+                let held = state.drain.as_ref();
+                assert!(held.is_none_or(|it| it.host == drain.host), "R11: two hosts are drained");
+                if held.is_none() {
+                    self.check_not_paused("a drain");
+                    self.history.step_started = Some(Instant::now());
+                    let down = self.known_down();
+                    let mut others =
+                        self.etcd().voters().filter(|it| !drain.nodes.contains(&it.name));
+                    assert!(
+                        !others.any(|it| down.contains(&it.id)),
+                        "R11: a host is drained while another voter is down"
+                    );
+                }
+            }
+            DrainEntry::Advance { host, to: Some(DrainPhase::Drained), .. } => {
+                let node = &self.nodes[self.index_of(host)];
+                let may_have_rebooted =
+                    node.last_fault.is_some_and(|it| it.elapsed() < REACTION_TIME);
+                assert!(
+                    !node.is_alive() || may_have_rebooted,
+                    "{host} is drained, but its node runs"
+                );
+            }
+            DrainEntry::Advance { .. } => {}
+        }
+    }
+
+    /// Checks a transfer by preference, against the state that `agent` knows.
+    pub(crate) fn check_steering(&mut self, agent: usize, from: usize, to: MemberId) {
+        self.note(format_args!("agent {} moves the leadership to {to}", agent + 1));
+        self.coverage.insert("transfer by preference");
+        let state = self.log.state_at(self.nodes[agent].applied);
+        let is_busy = state.paused.is_some()
+            || state.goal.is_some()
+            || state.drain.is_some()
+            || state.recovery.is_some();
+        assert!(!is_busy, "leadership is steered during another operation");
+        let target = self.nodes.iter().find(|it| it.holds(to));
+        assert!(
+            target.is_none_or(|it| it.preference > self.nodes[from].preference),
+            "leadership moves against the preference"
+        );
+        let last = self.history.last_steering.replace(Instant::now());
+        assert!(last.is_none_or(|it| it.elapsed() >= COOL_DOWN), "R16: leadership flaps");
     }
 
     fn check_not_paused(&self, operation: &str) {
@@ -192,6 +253,13 @@ fn situation(entry: &Entry, state: &ControlState) -> Option<&'static str> {
     Some(match entry {
         Entry::LeaderElected { .. } if state.recovery.is_some() => "new leader during a recovery",
         Entry::LeaderElected { .. } if state.intent.is_some() => "new leader during a step",
+        Entry::LeaderElected { .. } if state.drain.is_some() => "new leader during a drain",
+        Entry::Drain(DrainEntry::Advance { to: Some(DrainPhase::Suspended), .. }) => {
+            "suspended drain"
+        }
+        Entry::Recovery(RecoveryEntry::Begin { .. }) if state.drain.is_some() => {
+            "recovery during a drain"
+        }
         Entry::Goal(_) if state.recovery.is_some() => "request during a recovery",
         Entry::Goal(_) if state.goal.is_some() => "request during a request",
         Entry::AutoReplaced { .. } if state.has_pending_spec() => {

@@ -36,6 +36,23 @@ impl World {
         Ok(())
     }
 
+    pub(crate) fn power_off(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        node.crash();
+        // The next agent decides whether the reboot has ended the drain.
+        if node.process == ProcessState::Stopped
+            && node.launch.is_some()
+            && self.log.state_at(node.applied).is_drained(&node.name)
+        {
+            node.process = ProcessState::BackingOff { until: Instant::now() };
+        }
+        (node.link, node.has_run_since_boot) = (Link::PoweredOff, false);
+        node.last_fault = Some(Instant::now());
+        node.boots += 1;
+        self.crash_agent(index);
+        self.step();
+    }
+
     pub(super) fn supervise(&mut self, index: usize) {
         match self.nodes[index].process {
             ProcessState::Starting { until } if until <= Instant::now() => self.finish_start(index),
@@ -72,7 +89,8 @@ impl World {
         let node = &mut self.nodes[index];
         let state = self.log.state_at(node.applied).clone();
         node.process = ProcessState::Stopped;
-        if state.is_desired(&node.name) && node.disk.member.is_some() {
+        if state.is_desired_in_boot(&node.name, Some(&node.boot_id())) && node.disk.member.is_some()
+        {
             let launch = state.goes_back_to(&node.name).or(node.launch.as_ref()).unwrap().clone();
             if let Err(refusal) = self.launch(index, launch, state.lineage().unwrap()) {
                 self.note(format_args!("n{} is not restarted: {refusal}", index + 1));
