@@ -7,7 +7,10 @@ use backup::BackupId;
 use tokio::time::Instant;
 
 use super::directories::coverage_of_each;
-use crate::{backups::dirs::BackupDirs, cluster::delta_state::Gap};
+use crate::{
+    backups::{catalog::Detail, dirs::BackupDirs},
+    cluster::delta_state::Gap,
+};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// A shortfall must be seen again after this long: it may be refilled, and a listing can miss deltas that are being merged.
@@ -48,7 +51,8 @@ async fn shortfall(dirs: &BackupDirs) -> Option<Gap> {
         let state = dirs.cluster.backups.deltas.lock();
         state.until_ms.map(|_| state.revision)?
     };
-    let listed: Result<Vec<_>, _> = coverage_of_each(dirs).await.into_iter().collect();
+    let listed: Result<Vec<_>, _> =
+        coverage_of_each(dirs, Detail::Summary).await.into_iter().collect();
     let listed = listed.ok().filter(|all| !all.is_empty() && dirs.faults.is_empty())?;
     let restorable_to = listed.into_iter().flatten().map(|it| it.restorable_to).max();
     let (epoch, after, reason) =

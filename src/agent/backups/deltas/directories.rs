@@ -6,6 +6,7 @@ use backup::{BackupId, Manifest, PackedDelta, Position, Store, require_free_spac
 use futures::future::join_all;
 
 use crate::backups::{
+    catalog::Detail,
     dirs::BackupDirs,
     error::{BackupError, Failure},
 };
@@ -21,19 +22,25 @@ pub(super) struct Coverage {
 
 /// The coverage of the directory that reaches furthest; `None` if no backup can be read.
 pub(super) async fn coverage(dirs: &BackupDirs) -> Option<Coverage> {
-    let found = coverage_of_each(dirs).await.into_iter().flatten().flatten();
+    let found = coverage_of_each(dirs, Detail::Files).await.into_iter().flatten().flatten();
     found.max_by_key(|it| (it.restorable_to.epoch, it.restorable_to.revision, it.backup.id))
 }
 
 /// The coverage of each directory, or the reason why it cannot be listed.
 pub(super) async fn coverage_of_each(
     dirs: &BackupDirs,
+    detail: Detail,
 ) -> Vec<Result<Option<Coverage>, BackupError>> {
     let listings = dirs.stores.iter().map(|store| {
         let (listed, cluster) = (store.clone(), dirs.cluster.clone());
         dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
-            let (deltas, backups) = match cluster.backups.summaries.cached(listed.clone(), now) {
+            let (deltas, backups) = match cluster
+                .backups
+                .summaries
+                .cached(listed.clone(), now)
+                .filter(|_| detail == Detail::Summary)
+            {
                 Some(summary) => (summary.inventory.deltas, summary.inventory.backups),
                 None => (listed.deltas()?, listed.list()?),
             };
