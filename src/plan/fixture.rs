@@ -151,6 +151,7 @@ impl PlanFixture {
             applied: Index::new(1000),
             revision: Revision::new(10),
             db_bytes: 20_480,
+            db_in_use_bytes: None,
             version: "3.5.21".to_owned(),
         });
     }

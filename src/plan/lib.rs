@@ -31,6 +31,7 @@ mod outage;
 mod peer_urls;
 mod planner;
 mod preconditions;
+mod quota;
 mod release;
 mod relocate;
 pub mod render;

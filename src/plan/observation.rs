@@ -385,6 +385,9 @@ pub struct MemberStatus {
     pub revision: Revision,
     /// Size of its backend, in bytes.
     pub db_bytes: u64,
+    /// The same without free pages. etcd 3.3 and earlier agents do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub db_in_use_bytes: Option<u64>,
     pub version: String,
 }
 

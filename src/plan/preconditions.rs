@@ -9,7 +9,7 @@ use crate::{
     forecast::Forecast,
     membership,
     observation::{Fact, Storage},
-    release,
+    quota, release,
     table::NodeDecision,
 };
 
@@ -178,7 +178,8 @@ pub(crate) fn can_join(
     node: &str,
 ) -> Option<()> {
     let unsupported = crate::capabilities::lacks_learners(assessment, node);
-    if let Some(note) = unsupported.or_else(|| unfit(assessment, node)) {
+    let obstacle = unsupported.or_else(|| unfit(assessment, node));
+    if let Some(note) = obstacle.or_else(|| quota::too_small(assessment, node)) {
         forecast.notes.push(note);
         return None;
     }

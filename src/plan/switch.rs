@@ -9,7 +9,7 @@ use crate::{
     assessment::{Assessment, other_format},
     conversion,
     observation::{NodeObservation, Process},
-    preconditions,
+    preconditions, quota,
     release::note,
 };
 
@@ -21,9 +21,10 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     // Halfway, a member without space fails its own step and is rolled back.
     if !assessment.history.is_started {
         let converted = conversion::converted(assessment);
-        notes.extend(
-            converted.filter_map(|it| preconditions::no_space_to_convert(assessment, &it.name)),
-        );
+        notes.extend(converted.filter_map(|it| {
+            preconditions::no_space_to_convert(assessment, &it.name)
+                .or_else(|| quota::too_small(assessment, &it.name))
+        }));
     }
     notes.into_iter().map(|note| Note { kind: NoteKind::Refused, ..note }).collect()
 }

@@ -126,6 +126,15 @@ pub(crate) fn check(section: &Section, report: &mut Report<'_>) {
             let reason = format!("invalid value for `{text}`: {:?}", value.value);
             report.error(Code::IllegalVariable, &value.span, reason, remedy);
         }
+        if text == "EM_STORE_FORMAT" && !["1", "2"].contains(&value.value.as_str()) {
+            let reason = format!("invalid value for `{text}`: {:?}", value.value);
+            report.error(
+                Code::IllegalVariable,
+                &value.span,
+                reason,
+                "use \"1\" or \"2\"".to_owned(),
+            );
+        }
         let flag = text.strip_prefix("ETCD_").filter(|_| text != UNSUPPORTED_ARCH);
         let (reason, remedy) = if let Some(flag) = flag {
             let flag = flag.to_lowercase().replace('_', "-");
@@ -197,6 +206,8 @@ mod tests {
         };
         assert!(memory("1GiB").unwrap_err().to_string().contains("at least 32"));
         assert!(memory("512").is_ok());
+        let refused = parse(&spec_with("EM_STORE_FORMAT")).unwrap_err();
+        assert!(refused.to_string().contains("invalid value"), "{refused}");
     }
 
     fn spec_with(variable: &str) -> String {

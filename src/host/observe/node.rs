@@ -154,6 +154,7 @@ pub(crate) fn status_fact(probe: &Probe) -> Fact<MemberStatus> {
             applied: status.applied,
             revision: status.revision,
             db_bytes: status.db_bytes,
+            db_in_use_bytes: Some(status.db_in_use_bytes).filter(|bytes| *bytes > 0),
             version: status.version.clone(),
         }),
     }

@@ -382,6 +382,7 @@ impl Model {
             applied: Index::new(1000),
             revision: Revision::new(10),
             db_bytes: 20_480,
+            db_in_use_bytes: None,
             version: "3.5.21".to_owned(),
         });
     }

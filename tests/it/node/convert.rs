@@ -202,21 +202,21 @@ async fn a_member_of_3_7_goes_there_and_back() -> Result<()> {
 
 #[tokio::test]
 async fn a_database_that_would_outgrow_its_quota_is_not_converted() -> Result<()> {
-    const QUOTA: &str = "--quota-backend-bytes=56000000";
-    let mut cluster = Cluster::start(Kind::Real35, 1, &[QUOTA]).await?;
-    // Each value takes 260 KiB in stock etcd, and 512 KiB in the store.
-    let (node, value) = (&mut cluster.nodes[0], "v".repeat(257 << 10));
-    for number in 0..120 {
-        node.api()?.put(&format!("k{number}"), &value).await?;
-    }
+    const QUOTA: &str = "--quota-backend-bytes=16384";
+    let mut cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let node = &mut cluster.nodes[0];
     node.stop()?;
+    // An almost empty store is larger than stock etcd's database without its preallocated end.
+    let database = node.data_dir().join("member/snap/db");
+    fs::OpenOptions::new().write(true).open(database)?.set_len(32 << 10)?;
+    node.set_flag("--quota-backend-bytes", "16384");
     exits(5, &offline(node, "convert", &[QUOTA])?);
     exits(2, &offline(node, "convert", &["--quota-backend-bytes=lots"])?);
-    refused_start(node)?;
+    ensure!(refused_start(node)?.contains("exceeds the space quota"));
+    node.set_flag("--quota-backend-bytes", "80000000");
     start_as(&mut cluster, 0, Kind::Real35).await?;
     cluster.nodes[0].api()?.put("stock", "v").await?;
     cluster.nodes[0].stop()?;
-    cluster.nodes[0].set_flag("--quota-backend-bytes", "80000000");
     start_as(&mut cluster, 0, Kind::Ours).await?;
     cluster.nodes[0].api()?.put("ours", "v").await?;
     Ok(())

@@ -133,6 +133,7 @@ fn status(world: &World, index: usize) -> Option<MemberStatus> {
         applied: stored.last.index,
         revision: Revision::new(1),
         db_bytes: 20_480,
+        db_in_use_bytes: None,
         version: VERSION.to_owned(),
     })
 }

@@ -198,3 +198,46 @@ fn no_other_release_is_stopped_as_a_whole_r11() {
     let notes = check(&plan, &fixture.spec, &fixture.observation, &fixture.history);
     assert!(notes.iter().any(|note| note.rule.is_some_and(|rule| rule.0 == 11)), "{notes:?}");
 }
+
+/// Gives all members full files with this much in use, and a quota of 100 MiB.
+fn with_data(mut fixture: PlanFixture, in_use_mib: u64) -> PlanFixture {
+    for name in fixture.names() {
+        fixture.status(&name).db_bytes = 100 << 20;
+        fixture.status(&name).db_in_use_bytes = Some(in_use_mib << 20);
+    }
+    for node in &mut fixture.spec.nodes {
+        node.flags.insert("quota-backend-bytes".to_owned(), (100 << 20).to_string());
+    }
+    for node in fixture.observation.nodes.iter_mut().filter(|it| it.is_program_ours) {
+        node.program = Fact::Known("3.5.37".to_owned());
+    }
+    fixture
+}
+
+#[test]
+fn a_switch_to_etcd_node_needs_a_quota_that_holds_the_data() {
+    for switch in [fixture, super::fixture] {
+        assert_refused(&with_data(switch(3, "3.5.33", OURS), 95), "at least \"132MiB\"");
+        assert!(!planned(&with_data(switch(3, OURS, "3.5.33"), 95)).is_empty());
+        let mut fits = with_data(switch(3, "3.5.33", OURS), 85);
+        assert!(!planned(&fits).is_empty());
+        fits.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
+        assert_refused(&fits, "may take 170 MiB");
+    }
+}
+
+#[test]
+fn a_full_quota_blocks_a_new_member_only_if_the_others_have_a_larger_one() {
+    for (quota_mib, is_blocked) in [(100, false), (50, true)] {
+        let mut fixture = with_data(PlanFixture::healthy(3), 101);
+        for name in fixture.names() {
+            facts(&mut fixture, &name).format = Some(DataFormat::EtcdNode);
+        }
+        fixture.down("n2", "exit code 10");
+        fixture.observed_mut("n2").data_dir = Fact::Known(crate::DataDir::Emptied);
+        let quota = (quota_mib << 20).to_string();
+        fixture.spec.nodes[1].flags.insert("quota-backend-bytes".to_owned(), quota);
+        let notes = fixture.converge().notes_of(NoteKind::Blocked);
+        assert_eq!(notes.contains("may take 101 MiB"), is_blocked, "{notes}");
+    }
+}
