@@ -32,7 +32,7 @@ use crate::{
     import_snapshot_db,
     inspect::{self, InspectError},
     replayed_auth::ReplayedAuth,
-    stock,
+    sparse, stock,
     stopped_log::StoppedLog,
     v2_keys,
 };
@@ -182,7 +182,8 @@ impl StoppedMember {
         Ok(Self { layout: layout.clone(), _locks: locks, log })
     }
 
-    /// Builds a store at `store` that holds the complete state, and returns the keys of API v2.
+    /// Builds a store at `store` that holds the complete state. Returns its revision and the keys of
+    /// API v2.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -191,11 +192,11 @@ impl StoppedMember {
         disk: &Arc<dyn Disk>,
         store: &Path,
         options: Options,
-    ) -> Result<V2Keys, ImageError> {
+    ) -> Result<(i64, V2Keys), ImageError> {
         let backend = self.copy_store(disk, store, options)?;
-        let (_, v2) = self.catch_up(&backend, usize::MAX)?;
+        let (log, v2) = self.catch_up(&backend, usize::MAX)?;
         backend.close()?;
-        Ok(v2)
+        Ok((log.end.revision, v2))
     }
 
     fn make(
@@ -251,7 +252,7 @@ impl StoppedMember {
             if is_of_go {
                 import_snapshot_db(disk, store, 0, copy, options.clone())?;
             } else {
-                disk::copy(&**disk, store, copy).map_err(disk_error("copy", store))?;
+                copy_file(&**disk, store, copy, &options).map_err(disk_error("copy", store))?;
             }
             let backend = Backend::open(Arc::clone(disk), copy, options.clone())?;
             if Machine::stored_index(&backend)?.get() >= begins {
@@ -337,6 +338,12 @@ impl StoppedMember {
         apply_all(&mut machine, &mut auth, committed, consistent)?;
         Ok((machine, auth, tail))
     }
+}
+
+fn copy_file(disk: &dyn Disk, store: &Path, copy: &Path, options: &Options) -> io::Result<()> {
+    let target = disk.open(copy, Open::CreateNew)?;
+    sparse::append(&*disk.open(store, Open::Read)?, 0, &*target)?;
+    if options.sync { target.sync() } else { Ok(()) }
 }
 
 /// Verifies every page of a store file, and describes the damage if there is any.

@@ -2,19 +2,18 @@
 
 use std::{io, ops::ControlFlow, path::Path, sync::Arc};
 
-use backend::{Backend, Bucket, Options, WriteBatch};
+use backend::{Backend, Bucket, Inspection, Loader, Options, Visit, WriteBatch};
 use base::ErrorChain;
-use bytes::Bytes;
-use disk::Disk;
+use disk::{Disk, Open};
 use state::StateError;
 
 /// The key of the meta row that holds the index of the last applied entry.
 pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-/// A batch of imported rows ends at this size.
-const BATCH_BYTES: usize = 1 << 20;
+/// The start of a redb file. A bbolt file starts with zeroes.
+const STORE_MAGIC: [u8; 4] = *b"redb";
 
 /// Builds a store at `store` from a bbolt file that belongs to the snapshot at `index`. Replaces
-/// any partial store from an earlier attempt.
+/// any partial store from an earlier attempt. The file may also be a store that was received as rows.
 ///
 /// The store's consistent index is raised to at least `index`. An etcd 3.4 leader advances it only
 /// when the key space changes, and a lower value would look as if entries were missing.
@@ -28,39 +27,154 @@ pub fn import_snapshot_db(
     store: &Path,
     options: Options,
 ) -> Result<(), StateError> {
-    if disk.exists(store).map_err(|error| replace_failed(&error))? {
-        disk.remove_file(store).map_err(|error| replace_failed(&error))?;
-    }
-    let damaged = |error: bolt::BoltError| StateError::Damaged(ErrorChain(&error).to_string());
-    let reader = bolt::Reader::open(disk.as_ref(), bolt_file).map_err(damaged)?;
-    let backend = Backend::open(Arc::clone(disk), store, options)?;
+    import(disk, bolt_file, store, options, |_, _| Ok(()))?.finish(index)
+}
+
+/// Like [`import_snapshot_db`], but also validates every row of the key space as a start would.
+/// Returns the revision of the last row, or 0 if there is none.
+///
+/// # Errors
+/// If the file is damaged or the disk fails.
+pub fn import_checked(
+    disk: &Arc<dyn Disk>,
+    bolt_file: &Path,
+    store: &Path,
+    options: Options,
+) -> Result<i64, StateError> {
+    let mut last = 0;
+    state::LoadedKeys::read(|visit| {
+        let check = |key: &[u8], row: &[u8]| {
+            last = base::Revision::of_row(key).map_or(last, base::Revision::get);
+            let valid = visit(key, row).continue_value();
+            valid.ok_or_else(|| StateError::Damaged(format!("key row {key:02x?}")))
+        };
+        import(disk, bolt_file, store, options, check)?.finish(0)
+    })?;
+    Ok(last)
+}
+
+fn import<'a>(
+    disk: &'a Arc<dyn Disk>,
+    file: &Path,
+    store: &'a Path,
+    options: Options,
+    mut check_key: impl FnMut(&[u8], &[u8]) -> Result<(), StateError>,
+) -> Result<NewStore<'a>, StateError> {
+    let source = Source::open(&**disk, file)?;
+    let mut new = NewStore::create(disk, store, options)?;
     for bucket in Bucket::ALL {
-        let (mut batch, mut batch_bytes) = (WriteBatch::default(), 0);
-        let mut failure = None;
-        reader
-            .scan(bucket.name().as_bytes(), &mut |key, value| {
-                batch.put(bucket, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-                batch_bytes += key.len() + value.len();
-                if batch_bytes >= BATCH_BYTES {
-                    batch_bytes = 0;
-                    failure = backend.write(std::mem::take(&mut batch)).err();
-                }
-                if failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })
-            .map_err(damaged)?;
-        if let Some(error) = failure {
-            return Err(error.into());
+        let mut result = Ok(());
+        source.scan(bucket, &mut |key, value| {
+            let checked = if bucket == Bucket::Key { check_key(key, value) } else { Ok(()) };
+            result = checked.and_then(|()| new.put(bucket, key, value));
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        result?;
+    }
+    Ok(new)
+}
+
+enum Source {
+    Bolt(bolt::Reader),
+    Store(Box<Inspection>),
+}
+
+impl Source {
+    fn open(disk: &dyn Disk, file: &Path) -> Result<Self, StateError> {
+        if is_store(disk, file) {
+            return Inspection::open(disk, file)
+                .map(Box::new)
+                .map(Self::Store)
+                .map_err(|it| damaged(&it));
         }
-        backend.write(batch)?;
+        bolt::Reader::open(disk, file).map(Self::Bolt).map_err(|it| damaged(&it))
     }
-    let consistent = backend.get(Bucket::Meta, CONSISTENT_INDEX)?;
-    if index_of(consistent.as_deref()) < index {
-        let mut batch = WriteBatch::default();
-        batch.put(Bucket::Meta, CONSISTENT_INDEX, index.to_be_bytes().to_vec());
-        backend.write(batch)?;
+
+    fn scan(&self, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), StateError> {
+        match self {
+            Self::Bolt(file) => {
+                file.scan(bucket.name().as_bytes(), visit).map(drop).map_err(|it| damaged(&it))
+            }
+            Self::Store(file) => file.scan(bucket, visit).map_err(|it| damaged(&it)),
+        }
     }
-    backend.close()?;
-    Ok(())
+}
+
+fn damaged(error: &(impl std::error::Error + 'static)) -> StateError {
+    StateError::Damaged(ErrorChain(error).to_string())
+}
+
+/// A store that is being built from the rows of a snapshot.
+pub(crate) struct NewStore<'a> {
+    disk: &'a Arc<dyn Disk>,
+    path: &'a Path,
+    options: Options,
+    loader: Loader,
+    consistent: u64,
+}
+
+impl<'a> NewStore<'a> {
+    /// Replaces any file at `path`.
+    pub(crate) fn create(
+        disk: &'a Arc<dyn Disk>,
+        path: &'a Path,
+        options: Options,
+    ) -> Result<Self, StateError> {
+        if disk.exists(path).map_err(|error| replace_failed(&error))? {
+            disk.remove_file(path).map_err(|error| replace_failed(&error))?;
+        }
+        let loader = Loader::create(&**disk, path, &options)?;
+        Ok(Self { disk, path, options, loader, consistent: 0 })
+    }
+
+    pub(crate) fn put(
+        &mut self,
+        bucket: Bucket,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), StateError> {
+        if bucket == Bucket::Meta && key == CONSISTENT_INDEX {
+            self.consistent = index_of(Some(value));
+        }
+        Ok(self.loader.put(bucket, key, value)?)
+    }
+
+    /// Closes the store, with a consistent index of at least `index`.
+    pub(crate) fn finish(self, index: u64) -> Result<(), StateError> {
+        self.loader.finish()?;
+        if self.consistent < index {
+            let backend = Backend::open(Arc::clone(self.disk), self.path, self.options)?;
+            let mut batch = WriteBatch::default();
+            batch.put(Bucket::Meta, CONSISTENT_INDEX, index.to_be_bytes().to_vec());
+            backend.write(batch)?;
+            backend.close()?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a received snapshot is a store already, because it arrived as rows. An unreadable file
+/// is not, so that its import reports the cause.
+pub fn is_store(disk: &dyn Disk, received: &Path) -> bool {
+    let mut start = [0; STORE_MAGIC.len()];
+    let read = disk.open(received, Open::Read).and_then(|file| file.read_at(&mut start, 0));
+    read.is_ok() && start == STORE_MAGIC
+}
+
+/// Replaces `store` with the durable store `new`. A crash leaves one of the two in place.
+///
+/// # Errors
+/// If the disk fails.
+pub fn install_store(disk: &dyn Disk, new: &Path, store: &Path) -> io::Result<()> {
+    match disk.rename(new, store) {
+        // `member/snap` may be a volume of its own.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let incoming = store.with_extension("incoming");
+            disk::copy(disk, new, &incoming)?;
+            disk.rename(&incoming, store)
+        }
+        renamed => renamed,
+    }
 }
 
 /// Decodes the row [`CONSISTENT_INDEX`]. A missing row means 0.
@@ -80,37 +194,24 @@ pub fn received_index(name: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use disk::sim::SimDisk;
 
     use super::*;
 
     #[test]
-    fn a_few_large_values_are_not_held_in_memory_together() {
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-        let (file, store) = (Path::new("snapshot.db"), Path::new("state.redb"));
-        let mut writer = bolt::Writer::create(&*disk, file).unwrap();
-        writer.bucket(b"key").unwrap();
-        for key in 0..4 {
-            writer.put(&[key], &vec![key; BATCH_BYTES]).unwrap();
-        }
-        writer.finish().unwrap();
-        let commits = Arc::new(AtomicUsize::new(0));
-        let counter = Arc::clone(&commits);
-        let options = Options {
-            flush_bytes: BATCH_BYTES,
-            buffer_bytes_max: BATCH_BYTES,
-            on_commit: Some(Arc::new(move |_| {
-                counter.fetch_add(1, Ordering::Relaxed);
-            })),
-            ..Options::default()
+    fn a_checked_import_refuses_a_row_that_a_start_could_not_load() {
+        let checked = |key: &[u8], row: &[u8]| {
+            let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
+            let file = Path::new("/snapshot.db");
+            let mut writer = bolt::Writer::create(&*disk, file).unwrap();
+            writer.bucket(b"key").unwrap();
+            writer.put(key, row).unwrap();
+            writer.finish().unwrap();
+            import_checked(&disk, file, Path::new("/state.redb"), Options::default()).ok()
         };
-        import_snapshot_db(&disk, file, 0, store, options).unwrap();
-        assert_eq!(commits.load(Ordering::Relaxed), 4);
-        let backend = Backend::open(disk, store, Options::default()).unwrap();
-        for key in 0..4 {
-            assert!(backend.get(Bucket::Key, &[key]).unwrap().unwrap() == vec![key; BATCH_BYTES]);
-        }
+        let revision = [&5_u64.to_be_bytes()[..], b"_", &[0; 8]].concat();
+        assert_eq!(checked(&revision, b"\x0a\x01k"), Some(5));
+        assert_eq!(checked(&revision, b"\x0a\x09k"), None);
+        assert_eq!(checked(b"short", b"\x0a\x01k"), None);
     }
 }

@@ -5,19 +5,25 @@
 //! hold a shared lock so that the member cannot start meanwhile. [`export`] and [`import_snapshot_db`] convert between
 //! the store and the bbolt format of snapshots and backups; a running node uses them as well. [`convert`] hands a whole
 //! directory from stock etcd to `etcd-node`, and back. [`v2_keys`] also reads the files of a running member.
+//! Between two `etcd-node` members, [`rows`] replaces bbolt.
 
 pub mod convert;
 pub mod export;
 pub mod image;
 mod import;
+pub mod import_cache;
 pub mod inspect;
 mod layout;
 mod replayed_auth;
+pub mod rows;
+mod sparse;
 pub mod stock;
 mod stopped_log;
 pub mod v2_keys;
 
 pub use self::{
-    import::{import_snapshot_db, received_index, replace_failed},
+    import::{
+        import_checked, import_snapshot_db, install_store, is_store, received_index, replace_failed,
+    },
     layout::{GUARD, Layout, UNFINISHED},
 };

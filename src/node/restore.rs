@@ -33,7 +33,7 @@ use base::{
 use datadir::{GUARD, Layout, UNFINISHED, image::ImageError};
 use disk::Disk;
 use prost::Message;
-use state::{LeaseOptions, Machine, MachineOptions, StateError};
+use state::{LeaseOptions, LoadedKeys, Machine, MachineOptions, StateError};
 use wal::{Wal, WalConfig, WalError, snap::SnapDir};
 use wire::{
     raftpb::{ConfChange, ConfState, Entry, Snapshot, SnapshotMetadata},
@@ -132,7 +132,7 @@ pub struct Restored {
     pub revision: i64,
 }
 
-/// Restores `source` into the data directory named in `config`.
+/// Restores `source` into the data directory named in `config`. `cache` is `--import-cache`.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -141,6 +141,7 @@ pub fn restore(
     source: &RestoreSource,
     config: &Config,
     options: RestoreOptions,
+    cache: Option<&Path>,
 ) -> Result<Restored, RestoreError> {
     let new = NewCluster::checked(config)?;
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
@@ -164,7 +165,7 @@ pub fn restore(
         disk::replace(&**disk, &unfinished.guard, GUARD.as_bytes())
             .map_err(disk_error("write", &unfinished.guard))?;
     }
-    let work = Work { disk, new: &new, at: unfinished, config };
+    let work = Work { disk, new: &new, at: unfinished, config, cache };
     let (snapshot, revision, notes) = work.fill_store(&source, options)?;
     work.make_log(&snapshot)?;
     drop(source);
@@ -188,6 +189,7 @@ struct Work<'a> {
     new: &'a NewCluster,
     at: &'a Layout,
     config: &'a Config,
+    cache: Option<&'a Path>,
 }
 
 impl Work<'_> {
@@ -203,7 +205,14 @@ impl Work<'_> {
         // For stock etcd the store is temporary.
         options.sync &= stock.is_none();
         let store = &self.at.store;
-        let v2_keys = source.import(self.disk, store, options.clone(), desired.discard_v2_keys)?;
+        let (imported, v2_keys) = source.import(
+            self.disk,
+            store,
+            options.clone(),
+            self.cache,
+            desired.discard_v2_keys,
+        )?;
+        self.disk.sync_dir(&self.at.kv).map_err(disk_error("sync", &self.at.kv))?;
         let v2_note = v2_keys::check(&v2_keys, desired)?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
@@ -218,7 +227,9 @@ impl Work<'_> {
         if desired.disable_auth {
             state::disable_auth(&backend)?;
         }
-        let mut machine = Machine::open(
+        // The first entries only add members, so the keys need no index.
+        let no_keys = LoadedKeys::read(|_| Ok(()))?;
+        let mut machine = Machine::open_with(
             backend.clone(),
             MachineOptions {
                 member: self.new.member,
@@ -227,6 +238,7 @@ impl Work<'_> {
                 leases: LeaseOptions::default(),
                 bcrypt_cost: self.config.settings.auth.bcrypt_cost,
             },
+            Some(no_keys),
         )?;
         let mut metadata = SnapshotMetadata::default();
         for entry in self.new.first_entries().0 {
@@ -242,7 +254,7 @@ impl Work<'_> {
             machine.pass_over(&Entry { index, term, ..Entry::default() })?;
         }
         machine.finish_batch()?;
-        let revision = machine.kv.revision();
+        let revision = machine.kv.revision().max(imported);
         let v2 = v2_keys::add(machine.v2_snapshot()?, &v2_keys, revision, desired)?;
         drop(machine);
         match stock {

@@ -1,6 +1,10 @@
 //! The interface through which the transport's tasks call the server.
 
-use std::{any::Any, fmt, io, path::PathBuf};
+use std::{
+    any::Any,
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 use base::MemberId;
 use bolt::Sink;
@@ -31,19 +35,43 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn removed_from_cluster(&self);
 
     /// Builds the snapshot to send in place of raft's `request`: a message with the applied
-    /// position and the v2 store, and a bbolt file of the same state.
+    /// position and the v2 store, and the database of the same state.
     fn snapshot_for(
         &self,
         request: raftpb::Message,
+        encoding: Encoding,
     ) -> BoxFuture<'static, Result<OutgoingSnapshot, SnapshotError>>;
 
-    /// Delivers a snapshot whose bbolt file is durable at `db`, named `%016x.snap.db` after its
+    /// Builds the database of the snapshot at `index` from a body in [`Encoding::Rows`], as a
+    /// durable new file at `db`. Unlike the other methods, this one runs on a thread that may block.
+    fn load_rows(&self, rows: &mut dyn io::Read, index: u64, db: &Path) -> io::Result<()>;
+
+    /// Delivers a snapshot whose database is durable at `db`, named `%016x.snap.db` after its
     /// index. Resolves once raft has the message.
     fn receive_snapshot(
         &self,
         message: raftpb::Message,
         db: PathBuf,
     ) -> BoxFuture<'static, Result<(), SnapshotError>>;
+}
+
+/// How a snapshot's database is transferred.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Encoding {
+    /// A bbolt file, which every member accepts.
+    Bolt,
+    /// A stream of rows, which the server encodes and verifies.
+    Rows,
+}
+
+impl Encoding {
+    /// Each encoding has its own path, so a peer never saves one that it does not know.
+    pub(crate) const fn path(self) -> &'static str {
+        match self {
+            Self::Bolt => "/raft/snapshot",
+            Self::Rows => "/members/snapshot/rows",
+        }
+    }
 }
 
 /// Why a snapshot could not be built or accepted. The sender retries when raft asks again.
@@ -71,10 +99,10 @@ pub type Content = Box<dyn FnOnce(Sink) -> io::Result<()> + Send>;
 pub struct OutgoingSnapshot {
     /// The `MsgSnap` with its metadata and the v2 store's JSON as data.
     pub message: raftpb::Message,
-    /// The bbolt file.
+    /// The database, in the requested encoding.
     pub db: Content,
-    /// The length of `db`.
-    pub db_bytes: u64,
+    /// The length of `db`, which is known in advance only for a bbolt file.
+    pub db_bytes: Option<u64>,
     /// Dropped when the transfer ends, successfully or not.
     pub guard: Box<dyn Any + Send + Sync>,
 }

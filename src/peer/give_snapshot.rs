@@ -9,7 +9,7 @@ use base::ErrorChain;
 use http::{HeaderMap, StatusCode, header};
 use wire::raftpb::{self, MessageType};
 
-use crate::{Inner, headers::sender_of, refusal::Refusal, send_snapshot::Transfer};
+use crate::{Encoding, Inner, headers::sender_of, refusal::Refusal, send_snapshot::Transfer};
 
 /// Responds with this member's applied state, whether or not it is the leader.
 pub(crate) async fn run(inner: &Inner, headers: &HeaderMap) -> Result<Response, Refusal> {
@@ -33,7 +33,7 @@ pub(crate) async fn run(inner: &Inner, headers: &HeaderMap) -> Result<Response, 
         to: from.get(),
         ..raftpb::Message::default()
     };
-    let snapshot = shared.events.snapshot_for(request).await.map_err(|error| {
+    let snapshot = shared.events.snapshot_for(request, Encoding::Bolt).await.map_err(|error| {
         Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, ErrorChain(&error).to_string())
     })?;
     let index = snapshot.message.snapshot.metadata.index;
@@ -47,6 +47,8 @@ pub(crate) async fn run(inner: &Inner, headers: &HeaderMap) -> Result<Response, 
         drop((guard, permit));
     });
     let mut response = Response::new(Body::new(body));
-    response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
+    if let Some(bytes) = bytes {
+        response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
+    }
     Ok(response)
 }

@@ -60,7 +60,7 @@ use wire::raftpb;
 
 pub use self::{
     connect::Connector,
-    events::{OutgoingSnapshot, PeerEvents, SnapshotError},
+    events::{Encoding, OutgoingSnapshot, PeerEvents, SnapshotError},
     link::{Timeouts, TransportConfig},
     metrics::PeerCounters,
     serve::{Terms, serve, with_short_bodies},
@@ -110,7 +110,7 @@ impl Transport {
         Ok(Self { inner: Arc::new(Inner { shared, directory, changes: Mutex::new(()) }) })
     }
 
-    /// Returns the routes under `/raft`, and `/members/snapshot`, for the peer listeners.
+    /// Returns the routes under `/raft` and `/members/snapshot`, for the peer listeners.
     pub fn router(&self) -> axum::Router {
         router::router(self.inner.clone())
     }

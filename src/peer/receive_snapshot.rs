@@ -1,7 +1,7 @@
-//! Receives a snapshot from a peer: first the message, then the bbolt file, which is streamed to
+//! Receives a snapshot from a peer: first the message, then the database, which is streamed to
 //! disk. Raft gets the message only once the file is durable under its final name.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use base::{ErrorChain, MemberId};
@@ -13,13 +13,19 @@ use wire::raftpb::{self, MessageType};
 use crate::{
     budget::{self, Buffer},
     codec::take_length_prefixed,
+    events::Encoding,
     link::Shared,
     metrics::PeerCounters,
     refusal::Refusal,
+    snapshot_directory::Load,
 };
 
 /// Receives one snapshot from a request body.
-pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refusal> {
+pub(crate) async fn run(
+    shared: &Arc<Shared>,
+    mut body: Body,
+    encoding: Encoding,
+) -> Result<(), Refusal> {
     let started = Instant::now();
     let mut start = shared.posted.buffer();
     let message = read_message(&mut body, &mut start, shared.config.timeouts.read).await.map_err(
@@ -31,7 +37,8 @@ pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refu
     )?;
     let from = MemberId::new(message.from);
     let counters = shared.counters(from);
-    let result = take(shared, message, start.bytes.split().freeze(), body, &counters).await;
+    let result =
+        take(shared, message, start.bytes.split().freeze(), body, encoding, &counters).await;
     match &result {
         Ok(()) => {
             counters.snapshot_receive.success.add(1);
@@ -68,6 +75,7 @@ async fn take(
     message: raftpb::Message,
     start: Bytes,
     body: Body,
+    encoding: Encoding,
     counters: &PeerCounters,
 ) -> Result<(), Refusal> {
     check(shared, &message)?;
@@ -79,11 +87,15 @@ async fn take(
         ));
     };
     let index = message.snapshot.metadata.index;
-    tracing::info!(from = message.from, index, "receiving a snapshot");
+    tracing::info!(from = message.from, index, ?encoding, "receiving a snapshot");
+    let events = Arc::clone(&shared.events);
+    let load: Load =
+        Box::new(move |rows: &mut dyn Read, db: &Path| events.load_rows(rows, index, db));
+    let load = (encoding == Encoding::Rows).then_some(load);
     let (db, bytes) = shared
         .config
         .snapshots
-        .save(index, start, body, shared.config.timeouts.read)
+        .save(index, start, body, shared.config.timeouts.read, load)
         .await
         .map_err(|reason| internal(format!("failed to save KV snapshot ({reason})")))?;
     counters.received_bytes.add(bytes);

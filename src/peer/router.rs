@@ -1,5 +1,5 @@
 //! Handlers for `/raft`, `/raft/stream/...`, `/raft/snapshot` and `/raft/probing`, with etcd's
-//! checks, status codes and texts, and for `/members/snapshot`, which Go etcd lacks.
+//! checks, status codes and texts, and for the paths under `/members/snapshot`, which Go etcd lacks.
 //!
 //! Status 403 or 410 makes a Go peer stop permanently, so only removed members get them.
 
@@ -18,7 +18,7 @@ use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use http_body::Body as _;
 
 use crate::{
-    Inner,
+    Encoding, Inner,
     budget::{self, Buffer, POSTED_BYTES_MAX},
     codec::{StreamKind, is_link_heartbeat, wide},
     directory::Directory,
@@ -39,7 +39,8 @@ use crate::{
 pub(crate) fn router(inner: Arc<Inner>) -> Router {
     Router::new()
         .route("/raft", any(take_message))
-        .route("/raft/snapshot", any(take_snapshot))
+        .route(Encoding::Bolt.path(), any(take_snapshot))
+        .route(Encoding::Rows.path(), any(take_rows))
         .route("/raft/probing", any(answer_probe))
         .route("/raft/stream/{*rest}", any(open_stream))
         .route("/members/snapshot", any(answer_snapshot))
@@ -106,16 +107,30 @@ async fn read_body(
 
 async fn take_snapshot(State(inner): State<Arc<Inner>>, request: Request) -> Response {
     let answer = match request.method() {
-        &Method::POST => take_snapshot_checked(&inner, request).await,
+        &Method::POST => take_snapshot_checked(&inner, request, Encoding::Bolt).await,
         _ => return Refusal::method("POST").into_response(),
     };
     with_cluster(&inner.shared, answer.map(|()| StatusCode::NO_CONTENT.into_response()))
 }
 
-async fn take_snapshot_checked(inner: &Inner, request: Request) -> Result<(), Refusal> {
+/// A sender first asks with OPTIONS whether this path exists.
+async fn take_rows(State(inner): State<Arc<Inner>>, request: Request) -> Response {
+    let answer = match *request.method() {
+        Method::OPTIONS => Ok(()),
+        Method::POST => take_snapshot_checked(&inner, request, Encoding::Rows).await,
+        _ => return Refusal::method("OPTIONS, POST").into_response(),
+    };
+    with_cluster(&inner.shared, answer.map(|()| StatusCode::NO_CONTENT.into_response()))
+}
+
+async fn take_snapshot_checked(
+    inner: &Inner,
+    request: Request,
+    encoding: Encoding,
+) -> Result<(), Refusal> {
     check_headers(request.headers(), &inner.shared)?;
     inner.add_remote_from(request.headers());
-    receive_snapshot::run(&inner.shared, request.into_body()).await
+    receive_snapshot::run(&inner.shared, request.into_body(), encoding).await
 }
 
 async fn answer_snapshot(State(inner): State<Arc<Inner>>, request: Request) -> Response {

@@ -1,5 +1,5 @@
-//! Sends a snapshot to a peer that has fallen behind the log: first the message, then the bbolt
-//! file as it is generated. Each snapshot has one task, at most one per peer, and holds only a few
+//! Sends a snapshot to a peer that has fallen behind the log: first the message, then the
+//! database as it is generated. Each snapshot has one task, at most one per peer, and holds only a few
 //! chunks in memory.
 
 use std::{
@@ -7,15 +7,17 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use base::ErrorChain;
 use bytes::{Bytes, BytesMut};
+use http::{Request, StatusCode};
 use http_body::Frame;
-use http_body_util::StreamBody;
+use http_body_util::{Full, StreamBody};
+use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::mpsc, task::JoinHandle, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use wire::raftpb;
@@ -23,7 +25,8 @@ use wire::raftpb;
 use crate::{
     body::SnapshotBody,
     codec::{put_framed, wide},
-    events::{Content, OutgoingSnapshot},
+    events::{Content, Encoding, OutgoingSnapshot},
+    headers::CLUSTER_ID,
     link::{Link, Shared},
     pipeline::{PostError, check_answer, post_failed, post_request},
 };
@@ -36,14 +39,16 @@ const CHUNKS_AHEAD: usize = 2;
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the peer may take to make the whole file durable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a connected peer may take to report whether it accepts rows.
+const NEGOTIATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often progress is checked.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much of the file has been passed to the request body.
+/// How much has been passed to the request body.
 #[derive(Debug, Default)]
 struct Progress {
     bytes: AtomicU64,
-    total: u64,
+    is_complete: AtomicBool,
 }
 
 /// Builds and sends the snapshot that raft requested, and reports the result.
@@ -52,7 +57,8 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::M
     let _in_flight = counters.in_flight.hold();
     let started = Instant::now();
     let work = async {
-        let snapshot = match shared.events.snapshot_for(request).await {
+        let encoding = negotiate(&shared, &link).await.unwrap_or(Encoding::Bolt);
+        let snapshot = match shared.events.snapshot_for(request, encoding).await {
             Ok(snapshot) => snapshot,
             Err(error) => {
                 tracing::warn!(peer = %link.id, error = %ErrorChain(&error), "cannot build a snapshot for the peer");
@@ -60,7 +66,7 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::M
                 return false;
             }
         };
-        match send(&shared, &link, snapshot).await {
+        match send(&shared, &link, snapshot, encoding).await {
             Ok(()) => {
                 counters.success.add(1);
                 counters.duration.observe(started.elapsed());
@@ -79,12 +85,24 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::M
     shared.events.report_snapshot(link.id, ok);
 }
 
+/// Asks the peer whether it accepts rows. The answer is not kept, because the peer's program may be
+/// replaced at any time.
+async fn negotiate(shared: &Shared, link: &Link) -> Option<Encoding> {
+    let target = link.urls.pick()?.join(Encoding::Rows.path());
+    let request = Request::options(target).body(Full::<Bytes>::default()).ok()?;
+    let limit = shared.config.connector.dial_timeout + NEGOTIATE_TIMEOUT;
+    let response = tokio::time::timeout(limit, shared.posts.request(request)).await.ok()?.ok()?;
+    // A proxy may answer OPTIONS itself, but not with the cluster's ID.
+    let is_member = response.headers().get(CLUSTER_ID) == shared.headers.get(CLUSTER_ID);
+    (is_member && response.status() == StatusCode::NO_CONTENT).then_some(Encoding::Rows)
+}
+
 /// A snapshot being sent.
 pub(crate) struct Transfer {
     /// The message, followed by the file as it is generated.
     pub(crate) body: SnapshotBody,
-    /// Length of the body.
-    pub(crate) bytes: u64,
+    /// Length of the body, if it is known in advance.
+    pub(crate) bytes: Option<u64>,
     progress: Arc<Progress>,
     /// Finishes when the body has been consumed or dropped.
     pub(crate) feeding: JoinHandle<()>,
@@ -97,24 +115,28 @@ impl Transfer {
         let OutgoingSnapshot { message, db, db_bytes, guard } = snapshot;
         let mut prefix = BytesMut::new();
         put_framed(&message, &mut prefix);
-        let bytes = wide(prefix.len()).saturating_add(db_bytes);
-        let progress = Arc::new(Progress { bytes: AtomicU64::new(0), total: db_bytes });
+        let bytes = db_bytes.map(|bytes| bytes.saturating_add(wide(prefix.len())));
+        let progress = Arc::new(Progress::default());
         let (chunks, body) = mpsc::channel(CHUNKS_AHEAD);
         let body = StreamBody::new(ReceiverStream::new(body));
-        let feed = Feed { chunks, pending: BytesMut::new(), progress: Arc::clone(&progress) };
-        let prefix = prefix.freeze();
-        let feeding = runtime.spawn_blocking(move || feed.run(prefix, db));
+        let feed = Feed { chunks, pending: prefix, progress: Arc::clone(&progress) };
+        let feeding = runtime.spawn_blocking(move || feed.run(db, bytes));
         Self { body, bytes, progress, feeding, guard }
     }
 }
 
-async fn send(shared: &Shared, link: &Link, snapshot: OutgoingSnapshot) -> Result<(), PostError> {
+async fn send(
+    shared: &Shared,
+    link: &Link,
+    snapshot: OutgoingSnapshot,
+    encoding: Encoding,
+) -> Result<(), PostError> {
     let index = snapshot.message.snapshot.metadata.index;
     let url = link.urls.pick().ok_or(PostError::NoUrl)?;
-    let target = url.join("/raft/snapshot");
+    let target = url.join(encoding.path());
     let transfer = Transfer::begin(&shared.runtime, snapshot);
-    let Transfer { body, bytes: total, progress, feeding, guard } = transfer;
-    tracing::info!(peer = %link.id, index, bytes = total, "sending a snapshot");
+    let Transfer { body, bytes, progress, feeding, guard } = transfer;
+    tracing::info!(peer = %link.id, index, bytes, ?encoding, "sending a snapshot");
     let request = post_request(&shared.headers, &target, "application/octet-stream", body)?;
     let post = async {
         let response = shared
@@ -134,7 +156,7 @@ async fn send(shared: &Shared, link: &Link, snapshot: OutgoingSnapshot) -> Resul
     }
     drop(guard);
     match &result {
-        Ok(()) => link.counters.sent_bytes.add(total),
+        Ok(()) => link.counters.sent_bytes.add(progress.bytes.load(Ordering::Relaxed)),
         Err(_) => link.urls.unreachable(&url),
     }
     result
@@ -143,41 +165,51 @@ async fn send(shared: &Shared, link: &Link, snapshot: OutgoingSnapshot) -> Resul
 /// Feeds a request body until the file is complete or the request is dropped.
 struct Feed {
     chunks: mpsc::Sender<Result<Frame<Bytes>, io::Error>>,
-    /// Bytes of the file that do not fill a chunk yet.
+    /// The message, and later the bytes that do not fill a chunk yet.
     pending: BytesMut,
     progress: Arc<Progress>,
 }
 
 impl Feed {
-    fn run(mut self, message: Bytes, file: Content) {
-        if self.chunks.blocking_send(Ok(Frame::data(message))).is_err() {
+    fn run(mut self, file: Content, expected_bytes: Option<u64>) {
+        if self.flush().is_err() {
             return;
         }
-        let (chunks, progress) = (self.chunks.clone(), Arc::clone(&self.progress));
-        let made = file(Box::new(move |bytes| self.take(bytes)));
-        let is_short = progress.bytes.load(Ordering::Relaxed) < progress.total;
+        let shared = Arc::new(Mutex::new(self));
+        let sink = Arc::clone(&shared);
+        let made = file(Box::new(move |bytes| sink.lock().take(bytes)));
+        let mut feed = shared.lock();
+        let made = made.and_then(|()| feed.flush());
+        let is_short = Some(feed.progress.bytes.load(Ordering::Relaxed)) < expected_bytes;
         let error = match made {
             Err(error) => error,
             Ok(()) if is_short => io::ErrorKind::UnexpectedEof.into(),
-            Ok(()) => return,
+            Ok(()) => return feed.progress.is_complete.store(true, Ordering::Relaxed),
         };
         // Aborts the request, if it still exists.
-        drop(chunks.blocking_send(Err(error)));
+        drop(feed.chunks.blocking_send(Err(error)));
     }
 
     fn take(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let capacity = CHUNK_BYTES - self.pending.len();
             let (now, later) = bytes.split_at(capacity.min(bytes.len()));
+            self.pending.reserve(capacity);
             self.pending.extend_from_slice(now);
             bytes = later;
-            let taken = self.progress.bytes.load(Ordering::Relaxed) + wide(self.pending.len());
-            if self.pending.len() == CHUNK_BYTES || taken == self.progress.total {
-                let chunk = Ok(Frame::data(self.pending.split().freeze()));
-                let sent = self.chunks.blocking_send(chunk);
-                sent.map_err(|_gone| io::Error::from(io::ErrorKind::BrokenPipe))?;
-                self.progress.bytes.store(taken, Ordering::Relaxed);
+            if self.pending.len() == CHUNK_BYTES {
+                self.flush()?;
             }
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let bytes = wide(self.pending.len());
+        if bytes > 0 {
+            let sent = self.chunks.blocking_send(Ok(Frame::data(self.pending.split().freeze())));
+            sent.map_err(|_gone| io::Error::from(io::ErrorKind::BrokenPipe))?;
+            self.progress.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -192,7 +224,8 @@ async fn stalled(progress: &Progress) -> PostError {
         if bytes != seen.0 {
             seen = (bytes, Instant::now());
         }
-        let limit = if bytes == progress.total { ANSWER_TIMEOUT } else { STALL_TIMEOUT };
+        let is_complete = progress.is_complete.load(Ordering::Relaxed);
+        let limit = if is_complete { ANSWER_TIMEOUT } else { STALL_TIMEOUT };
         if seen.1.elapsed() >= limit {
             return PostError::Timeout { limit };
         }

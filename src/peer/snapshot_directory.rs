@@ -1,15 +1,15 @@
-//! Writes the bbolt file of a snapshot to disk as it arrives.
+//! Writes the database of a snapshot to disk as it arrives.
 
 use std::{
-    io,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use axum::body::Body;
 use base::{Clock, ErrorChain};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use disk::{Disk, Open};
 use tokio::{runtime::Handle, sync::mpsc};
 
@@ -39,22 +39,68 @@ enum Part {
     End,
 }
 
+/// Builds a durable file at the given path from a body.
+pub(crate) type Load = Box<dyn FnOnce(&mut dyn Read, &Path) -> io::Result<()> + Send>;
+
+/// The writer task's end of the queue.
+struct Parts<'a> {
+    queue: mpsc::Receiver<Part>,
+    clock: &'a dyn Clock,
+    /// The part of the last chunk that [`Read`] has not returned yet.
+    unread: Bytes,
+    bytes: u64,
+    ended: Option<Instant>,
+}
+
+impl Parts<'_> {
+    /// Returns `None` once the body is complete.
+    fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        match self.queue.blocking_recv() {
+            Some(Part::Chunk(chunk)) => {
+                self.bytes += wide(chunk.len());
+                Ok(Some(chunk))
+            }
+            None if self.ended.is_none() => {
+                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer aborted the transfer"))
+            }
+            Some(Part::End) | None => {
+                self.ended = Some(self.clock.now());
+                Ok(None)
+            }
+        }
+    }
+}
+
+impl Read for Parts<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
+            let Some(chunk) = self.next_chunk()? else { return Ok(0) };
+            self.unread = chunk;
+        }
+        let count = out.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut out[..count]);
+        Ok(count)
+    }
+}
+
 impl SnapshotDirectory {
     /// Writes `start` and then `body` to a temporary file, and renames it once it is durable.
-    /// Returns its path and length. Fails if no chunk arrives for `stall_limit`.
+    /// With `load`, the file is built from those bytes instead. Returns its path and the number of
+    /// bytes received. Fails if no chunk arrives for `stall_limit`.
     pub(crate) async fn save(
         &self,
         index: u64,
         start: Bytes,
         mut body: Body,
         stall_limit: Duration,
+        load: Option<Load>,
     ) -> Result<(PathBuf, u64), String> {
         let unfinished = self.path.join(format!("tmp{:016x}", rand::random::<u64>()));
         let finished = self.path.join(format!("{index:016x}.snap.db"));
         let (parts, queue) = mpsc::channel(CHUNKS_MAX);
         let writer = {
             let (directory, finished) = (self.clone(), finished.clone());
-            let write = move || directory.write_file(queue, &unfinished, &finished);
+            let write = move || directory.write_file(queue, load, &unfinished, &finished);
             Handle::current().spawn_blocking(write)
         };
         let mut failure = None;
@@ -87,12 +133,22 @@ impl SnapshotDirectory {
     /// Writes all parts and renames the file. Removes it on failure.
     fn write_file(
         &self,
-        mut parts: mpsc::Receiver<Part>,
+        queue: mpsc::Receiver<Part>,
+        load: Option<Load>,
         unfinished: &Path,
         finished: &Path,
     ) -> io::Result<u64> {
         let started = self.clock.now();
-        let result = self.write_parts(&mut parts, unfinished);
+        let mut parts =
+            Parts { queue, clock: &*self.clock, unread: Bytes::new(), bytes: 0, ended: None };
+        let result = match load {
+            Some(load) => load(&mut parts, unfinished),
+            None => self.write_parts(&mut parts, unfinished),
+        };
+        if let (Ok(()), Some(ended)) = (&result, parts.ended) {
+            self.times.sync.observe(self.clock.now().saturating_duration_since(ended));
+        }
+        let result = result.map(|()| parts.bytes);
         // Unblocks the sender.
         drop(parts);
         let result =
@@ -105,28 +161,16 @@ impl SnapshotDirectory {
         result
     }
 
-    fn write_parts(&self, parts: &mut mpsc::Receiver<Part>, path: &Path) -> io::Result<u64> {
+    fn write_parts(&self, parts: &mut Parts<'_>, path: &Path) -> io::Result<()> {
         let file = self.disk.open(path, Open::CreateNew)?;
-        let mut written = 0;
         let mut synced = 0;
-        while let Some(part) = parts.blocking_recv() {
-            match part {
-                Part::Chunk(bytes) => {
-                    file.write_at(&bytes, written)?;
-                    written += wide(bytes.len());
-                    if written - synced >= SYNC_BYTES {
-                        file.sync()?;
-                        synced = written;
-                    }
-                }
-                Part::End => {
-                    let started = self.clock.now();
-                    file.sync()?;
-                    self.times.sync.observe(self.clock.now().saturating_duration_since(started));
-                    return Ok(written);
-                }
+        while let Some(chunk) = parts.next_chunk()? {
+            file.write_at(&chunk, parts.bytes - wide(chunk.len()))?;
+            if parts.bytes - synced >= SYNC_BYTES {
+                file.sync()?;
+                synced = parts.bytes;
             }
         }
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer aborted the transfer"))
+        file.sync()
     }
 }

@@ -41,12 +41,16 @@ impl Pages {
         let page = self.next_page;
         let pages = (HEADER_BYTES + body[0].len() + body[1].len()).div_ceil(PAGE_BYTES);
         let overflow = u32::try_from(pages - 1).map_err(io::Error::other)?;
+        self.next_page += u64::from(overflow) + 1;
+        if matches!(self.target, Target::Nowhere) {
+            self.offset += (pages * PAGE_BYTES) as u64;
+            return Ok(page);
+        }
         let start = self.buffer.len();
         self.buffer.extend_from_slice(&header(page, flags, count, overflow));
         self.buffer.extend_from_slice(body[0]);
         self.buffer.extend_from_slice(body[1]);
         self.buffer.resize(start + pages * PAGE_BYTES, 0);
-        self.next_page += u64::from(overflow) + 1;
         if self.buffer.len() >= BUFFER_BYTES {
             self.write_buffer()?;
         }

@@ -10,6 +10,7 @@
 
 mod fetch;
 mod image;
+mod import_cache;
 mod install;
 mod leftovers;
 mod numbering;

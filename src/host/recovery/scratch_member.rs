@@ -44,7 +44,7 @@ const SERVES_MAX: Duration = Duration::from_secs(240);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Timeout for requests that scan all keys, in addition to the time to read the database.
 const HASH_MAX: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A placeholder that is never dialled, because the member has no peers.
 const PEER_URL: &str = "http://127.0.0.1:1";
 const NAME: &str = "--name=verify";
@@ -70,6 +70,8 @@ pub(crate) struct ScratchMember {
     discards_v2_keys: bool,
     /// Whether authentication is turned off, so that the keys can be read without credentials.
     disables_auth: bool,
+    /// Further flags of `etcd-node restore`.
+    restore_flags: Vec<String>,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -107,6 +109,7 @@ impl ScratchMember {
             clears_alarms: host.control.state().group.understands(STOCK_VERSION),
             discards_v2_keys: abandons_v2_keys(host),
             disables_auth: false,
+            restore_flags: Vec::new(),
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
@@ -116,6 +119,14 @@ impl ScratchMember {
     /// Makes stock etcd serve the snapshot, if there is one.
     pub(crate) fn run_by(self, stock: Option<StockEtcd>) -> Self {
         Self { server: stock.map(StockEtcd::into_server), ..self }
+    }
+
+    /// Prepares the test of a recovery image. It shares the import of this host's new members, and
+    /// leaves the disk to them. A backup's test syncs instead, so that a large write-back does not
+    /// stall the running node.
+    pub(crate) fn in_recovery(self, cache_flag: Option<String>) -> Self {
+        let restore_flags = cache_flag.into_iter().chain(["--unsafe-no-fsync".to_owned()]);
+        Self { restore_flags: restore_flags.collect(), ..self }
     }
 
     /// The working directory of a [`Server`]. It holds the data and the sockets.
@@ -176,6 +187,7 @@ impl ScratchMember {
             snapshot.display().to_string(),
         ];
         restore.extend(self.server.as_ref().and_then(Server::restore_flag));
+        restore.extend_from_slice(&self.restore_flags);
         restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));

@@ -56,6 +56,12 @@ Usage:
     Start the raft log above index N, and at least 1000000000000 above the index of SOURCE. N must be the same for all members.
     An auth token names a raft index, and stock etcd waits for that index before it rejects a token of the old cluster.
     Choose N above the old cluster's index.
+  --import-cache FILE
+    Share one import between restores of the same backup on this machine, which may run concurrently. The first one writes
+    FILE, which is as large as the store, and the others copy it. Delete FILE afterwards. The flag has no effect if FILE
+    cannot be written, if SOURCE is a directory, or with --skip-hash-check.
+  --unsafe-no-fsync
+    Do not sync the store and the log. Use it only for a test member: a crash of this machine may damage the directory.
 
 When run as root, the new files get the owner of the data directory, or of its parent if it does not exist yet.
 Exit status: 0 success, 1 failure, 2 invalid command line.
@@ -76,6 +82,8 @@ const MEMBER_FLAGS: [(&str, &str); 6] = [
 struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
+    import_cache: Option<PathBuf>,
+    no_fsync: bool,
     /// The given flags from [`MEMBER_FLAGS`], with their values.
     member: Vec<(String, String)>,
     skip_hash_check: bool,
@@ -127,6 +135,7 @@ impl Arguments {
                 "clear-alarms" => parsed.clear_alarms = switch(name, given)?,
                 "discard-v2-keys" => parsed.discard_v2_keys = switch(name, given)?,
                 "disable-auth" => parsed.disable_auth = switch(name, given)?,
+                "unsafe-no-fsync" => parsed.no_fsync = switch(name, given)?,
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
                     let is_known = matches!(
@@ -135,6 +144,7 @@ impl Arguments {
                             | "bump-index"
                             | "for-etcd"
                             | "etcd-version"
+                            | "import-cache"
                             | "source-member"
                             | "source-wal-dir"
                     ) || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
@@ -187,6 +197,7 @@ impl Arguments {
                 let invalid = |reason| format!("--etcd-version {value:?} {reason}");
                 self.version = Some(value.parse::<NodeVersion>().map_err(invalid)?);
             }
+            "import-cache" => self.import_cache = Some(PathBuf::from(value)),
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
             _ => self.member.push((name.to_owned(), value.to_owned())),
         }
@@ -200,6 +211,7 @@ impl Arguments {
             .map(|(name, default)| (name, given(name).map_or(*default, |(_, value)| value)))
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| format!("--{name}={value}"))
+            .chain(self.no_fsync.then(|| "--unsafe-no-fsync".to_owned()))
             .collect();
         let config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
             Command::Run { config, .. } => config,
@@ -234,7 +246,7 @@ impl Arguments {
                 super::Alarms::Keep
             },
         };
-        let restored = restore(&disk, &source, &config, options);
+        let restored = restore(&disk, &source, &config, options, self.import_cache.as_deref());
         let Restored { notes, member, cluster, revision } =
             restored.map_err(|error| ErrorChain(&error).to_string())?;
         let summary = format!(

@@ -1,11 +1,16 @@
-//! Verifies a backup file: a bbolt database followed by its SHA-256, as `etcdctl snapshot save`
-//! writes it.
+//! Verifies and imports a backup file: a bbolt database followed by its SHA-256, as
+//! `etcdctl snapshot save` writes it.
 
-use std::path::Path;
+use std::{panic::resume_unwind, path::Path, sync::Arc, thread, time::Duration};
 
 use aws_lc_rs::digest;
-use base::ErrorChain;
-use datadir::GUARD;
+use backend::Options;
+use base::{ErrorChain, limits::scan_time};
+use datadir::{
+    GUARD,
+    import_cache::{self, Lookup, SnapshotHash},
+    import_checked,
+};
 use disk::{Disk, Open};
 
 use super::{RestoreError, disk_error};
@@ -14,17 +19,30 @@ use super::{RestoreError, disk_error};
 const SECTOR_BYTES: u64 = 512;
 const HASH_BYTES: u64 = 32;
 const CHUNK_BYTES: usize = 1024 * 1024;
+/// How long to wait for another restore's import, in addition to the time to read the file.
+const CACHE_WAIT: Duration = Duration::from_secs(60);
 
-/// Verifies the trailing checksum, or with `skip` only that the file is a database.
+/// The checksum at the end of a backup file.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Trailer {
+    offset: u64,
+    hash: SnapshotHash,
+}
+
+/// Reads the trailing checksum. With `skip`, only checks that the file is a database.
 ///
 /// # Errors
 /// `Backup`, with etcd's text where there is one, or `Disk`.
-pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), RestoreError> {
+pub(super) fn trailer(
+    disk: &dyn Disk,
+    path: &Path,
+    skip: bool,
+) -> Result<Option<Trailer>, RestoreError> {
     let failed = |what| disk_error(what, path);
     let file = disk.open(path, Open::Read).map_err(failed("open"))?;
     let bytes = file.len().map_err(failed("get the size of"))?;
     if skip {
-        return is_database(disk, path);
+        return is_database(disk, path).map(|()| None);
     }
     if bytes % SECTOR_BYTES != HASH_BYTES {
         let cause = match is_database(disk, path) {
@@ -36,9 +54,57 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
         let text = format!("snapshot missing hash but --skip-hash-check=false: {cause}");
         return Err(RestoreError::Backup(text));
     }
+    let mut trailer = Trailer { offset: bytes - HASH_BYTES, hash: [0; 32] };
+    file.read_at(&mut trailer.hash, trailer.offset).map_err(failed("read"))?;
+    Ok(Some(trailer))
+}
+
+/// Builds `store` from the file or from `cache`, while another thread verifies the file's checksum.
+/// Returns the revision of the last row.
+pub(super) fn import(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    trailer: Option<Trailer>,
+    cache: Option<&Path>,
+    store: &Path,
+    options: Options,
+) -> Result<i64, RestoreError> {
+    let Some(trailer) = trailer else { return Ok(import_checked(disk, path, store, options)?) };
+    let check = || verify(&**disk, path, trailer);
+    thread::scope(|scope| {
+        let checker = thread::Builder::new().name("verify".to_owned()).spawn_scoped(scope, check);
+        let found = cache.map_or(Ok(Lookup::Unusable), |cache| {
+            let wait = CACHE_WAIT + scan_time(trailer.offset);
+            import_cache::lookup(&**disk, &*options.clock, cache, trailer.hash, store, wait)
+                .map_err(|error| {
+                    RestoreError::Occupied(format!("--import-cache {}: {error}", cache.display()))
+                })
+        })?;
+        let imported = match found {
+            // The restore's own commits sync the copy.
+            Lookup::Copied { revision } => Ok(revision),
+            Lookup::Vacant(_) | Lookup::Unusable => import_checked(disk, path, store, options),
+        };
+        // A wrong checksum explains any error of the import.
+        match checker {
+            Ok(checker) => checker.join().unwrap_or_else(|panic| resume_unwind(panic))?,
+            Err(_) => check()?,
+        }
+        let revision = imported?;
+        if let Lookup::Vacant(vacant) = found {
+            vacant.fill(&**disk, store, revision);
+        }
+        Ok(revision)
+    })
+}
+
+fn verify(disk: &dyn Disk, path: &Path, trailer: Trailer) -> Result<(), RestoreError> {
+    let failed = |what| disk_error(what, path);
+    let file = disk.open(path, Open::Read).map_err(failed("open"))?;
+    let Trailer { offset: end, hash: written } = trailer;
     let mut hash = digest::Context::new(&digest::SHA256);
     let mut chunk = vec![0; CHUNK_BYTES];
-    let (mut offset, end) = (0, bytes - HASH_BYTES);
+    let mut offset = 0;
     while offset < end {
         let left = usize::try_from(end - offset).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         let count = file.read_at(&mut chunk[..left], offset).map_err(failed("read"))?;
@@ -51,8 +117,6 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
         hash.update(&chunk[..count]);
         offset += u64::try_from(count).unwrap_or(u64::MAX);
     }
-    let mut written = [0; 32];
-    file.read_at(&mut written, end).map_err(failed("read"))?;
     let found = hash.finish();
     if found.as_ref() == written {
         return Ok(());

@@ -7,7 +7,7 @@ use std::{
 
 use backend::Options;
 use base::v2::V2Keys;
-use datadir::{Layout, image, import_snapshot_db, v2_keys};
+use datadir::{Layout, image, import_checked, v2_keys};
 use disk::Disk;
 
 use super::{RestoreError, file, version};
@@ -22,7 +22,8 @@ pub enum RestoreSource {
 
 /// A [`RestoreSource`] that has passed its checks.
 pub(super) enum Checked<'a> {
-    Backup(&'a Path),
+    /// The import verifies the checksum.
+    Backup(&'a Path, Option<file::Trailer>),
     /// The output of `etcdctl backup` 3.4 or earlier.
     Etcdctl(&'a Layout),
     Member(Box<image::StoppedMember>),
@@ -40,8 +41,7 @@ impl RestoreSource {
         }
         match self {
             Self::Backup(path) => {
-                file::verify(&**disk, path, skip_hash_check)?;
-                Ok(Checked::Backup(path))
+                Ok(Checked::Backup(path, file::trailer(&**disk, path, skip_hash_check)?))
             }
             Self::Member(layout) if is_of_etcdctl(&**disk, layout)? => Ok(Checked::Etcdctl(layout)),
             Self::Member(layout) => {
@@ -74,24 +74,26 @@ fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError>
 }
 
 impl Checked<'_> {
-    /// Builds a store from the source, and returns its keys of API v2.
+    /// Builds a store from the source, and validates its key space. Returns the revision that its
+    /// rows reach, and the keys of API v2.
     pub(super) fn import(
         &self,
         disk: &Arc<dyn Disk>,
         store: &Path,
         options: Options,
+        cache: Option<&Path>,
         discards_v2_keys: bool,
-    ) -> Result<V2Keys, RestoreError> {
+    ) -> Result<(i64, V2Keys), RestoreError> {
         Ok(match self {
-            Self::Backup(path) => {
-                import_snapshot_db(disk, path, 0, store, options)?;
-                v2_keys::in_snapshot(&**disk, path)?.unwrap_or_default()
+            Self::Backup(path, trailer) => {
+                let revision = file::import(disk, path, *trailer, cache, store, options)?;
+                (revision, v2_keys::in_snapshot(&**disk, path)?.unwrap_or_default())
             }
             Self::Etcdctl(layout) => {
-                import_snapshot_db(disk, &layout.guard, 0, store, options)?;
+                let revision = import_checked(disk, &layout.guard, store, options)?;
                 match v2_keys::read(disk, layout, None) {
-                    Err(_) if discards_v2_keys => V2Keys::default(),
-                    keys => keys?,
+                    Err(_) if discards_v2_keys => (revision, V2Keys::default()),
+                    keys => (revision, keys?),
                 }
             }
             Self::Member(member) => member.make_store(disk, store, options)?,

@@ -42,12 +42,21 @@ fn restore_with(
     more: &[&str],
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
+    restore_cached(disk, more, options, None)
+}
+
+fn restore_cached(
+    disk: &SimDisk,
+    more: &[&str],
+    options: RestoreOptions,
+    cache: Option<&Path>,
+) -> Result<Restored, RestoreError> {
     let flags =
         ["--name=a", "--data-dir=/data", "--initial-advertise-peer-urls=http://127.0.0.1:1"];
     let flags: Vec<String> = flags.iter().chain(more).map(|&flag| flag.to_owned()).collect();
     let Ok(Command::Run { config, .. }) = load(&flags, &[]) else { panic!("{flags:?}") };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    restore(&disk, &RestoreSource::Backup("/backups/one".into()), &config, options)
+    restore(&disk, &RestoreSource::Backup("/backups/one".into()), &config, options, cache)
 }
 
 /// Starts the member and returns all rows of its store.
@@ -183,4 +192,23 @@ async fn newer_version_rows_are_dropped_and_an_unknown_schema_is_refused() {
     let refused = restore_on(&disk, &[]).unwrap_err().to_string();
     assert!(refused.contains("storage version 3.8"), "{refused}");
     assert!(!disk.exists(Path::new("/data")).unwrap());
+}
+
+#[tokio::test]
+async fn a_member_from_the_import_cache_is_durable_and_equals_an_imported_one() {
+    let (options, cache) = (RestoreOptions { bump: None, ..OPTIONS }, Some(Path::new("/cache")));
+    let (plain, disk) = (host(), host());
+    let expected = restore_with(&plain, &[], options).unwrap();
+    restore_cached(&disk, &["--data-dir=/test", "--unsafe-no-fsync"], OPTIONS, cache).unwrap();
+    assert_eq!(restore_cached(&disk, &[], options, cache).unwrap(), expected);
+
+    let mut damaged = BACKUP.to_vec();
+    damaged[BACKUP.len() / 2] ^= 1;
+    disk::replace(&disk, Path::new("/backups/one"), &damaged).unwrap();
+    let refused = restore_cached(&disk, &["--data-dir=/other"], options, cache).unwrap_err();
+    assert!(refused.to_string().contains("expected sha256"), "{refused}");
+
+    disk.crash(1);
+    assert!(started(&disk, &[]).await.unwrap() == started(&plain, &[]).await.unwrap());
+    assert_eq!(start_on(&disk, &[]).await.unwrap().parts.machine.kv.revision(), expected.revision);
 }

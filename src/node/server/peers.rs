@@ -1,10 +1,14 @@
 //! The server's implementation of the transport's callbacks.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use base::MemberId;
 use futures::future::BoxFuture;
-use peer::{OutgoingSnapshot, PeerEvents, SnapshotError};
+use peer::{Encoding, OutgoingSnapshot, PeerEvents, SnapshotError};
 use wire::raftpb;
 
 use super::{Server, snapshot, stop::StopReason};
@@ -56,9 +60,14 @@ impl PeerEvents for Events {
     fn snapshot_for(
         &self,
         request: raftpb::Message,
+        encoding: Encoding,
     ) -> BoxFuture<'static, Result<OutgoingSnapshot, SnapshotError>> {
         let server = Arc::clone(&self.0);
-        Box::pin(async move { snapshot::outgoing(server, request).await })
+        Box::pin(async move { snapshot::outgoing(server, request, encoding).await })
+    }
+
+    fn load_rows(&self, rows: &mut dyn io::Read, index: u64, db: &Path) -> io::Result<()> {
+        datadir::rows::load(&self.0.disk, rows, index, db, snapshot::store_options(&self.0))
     }
 
     fn receive_snapshot(

@@ -3,12 +3,14 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use backend::Backend;
+use backend::{Backend, Options};
 use base::{ErrorChain, Index};
 use bytes::Bytes;
-use datadir::{export, import_snapshot_db, received_index, replace_failed};
+use datadir::{
+    export, import_snapshot_db, install_store, is_store, received_index, replace_failed, rows,
+};
 use disk::Disk;
-use peer::{OutgoingSnapshot, SnapshotError};
+use peer::{Encoding, OutgoingSnapshot, SnapshotError};
 use state::StateError;
 use tokio::sync::oneshot;
 use wal::snap::SnapDir;
@@ -73,14 +75,19 @@ impl Applier {
         tracing::info!(index, "applying the leader's snapshot");
         let received = server.snap_dir.join(format!("{index:016x}.snap.db"));
         let store = server.kv_path();
-        // Import under a temporary name, so that a restart always finds either the old store or the
-        // new one.
-        let incoming = store.with_extension("incoming");
-        let options = server.settings.backend.clone();
-        import_snapshot_db(&server.disk, &received, index, &incoming, options.clone())?;
+        let options = store_options(&server);
+        let incoming = if is_store(&*server.disk, &received) {
+            received
+        } else {
+            // Import under a temporary name, so that a restart always finds either the old store or
+            // the new one.
+            let incoming = store.with_extension("incoming");
+            import_snapshot_db(&server.disk, &received, index, &incoming, options.clone())?;
+            incoming
+        };
         // Clients read the old store until the new one is indexed.
         server.backend.load().retire()?;
-        server.disk.rename(&incoming, &store).map_err(|error| replace_failed(&error))?;
+        install_store(&*server.disk, &incoming, &store).map_err(|error| replace_failed(&error))?;
         let backend = Backend::open(Arc::clone(&server.disk), &store, options)?;
         self.machine.reopen(backend.clone())?;
         server.backend.store(Arc::new(backend));
@@ -110,6 +117,12 @@ impl Applier {
         tracing::info!(index, revision = server.kv.revision(), "applied the leader's snapshot");
         Ok(())
     }
+}
+
+/// The options of a store that replaces the current one. It keeps the format, so that a catch-up
+/// during a program upgrade does not prevent a rollback.
+pub(super) fn store_options(server: &Server) -> Options {
+    Options { format: Some(server.backend.load().format()), ..server.settings.backend.clone() }
 }
 
 /// Removes received snapshot databases up to index `up_to`. They are installed already, or
@@ -153,11 +166,12 @@ pub(super) fn save(applier: &mut Applier) -> Result<(), StateError> {
     Ok(())
 }
 
-/// Builds a snapshot for a follower: a message with the v2 store, and a bbolt file at the same
+/// Builds a snapshot for a follower: a message with the v2 store, and the database at the same
 /// index, which is generated while it is sent.
 pub(super) async fn outgoing(
     server: Arc<Server>,
     mut request: raftpb::Message,
+    encoding: Encoding,
 ) -> Result<OutgoingSnapshot, SnapshotError> {
     let catch_up = server.catch_ups.begin(&server.clock);
     let (reply, cut) = oneshot::channel();
@@ -169,15 +183,23 @@ pub(super) async fn outgoing(
         .ok_or_else(|| SnapshotError::new("the apply thread has exited"))?;
     let MergedState { v2, metadata, view } =
         cut.await.map_err(|_gone| SnapshotError::new("the apply thread has exited"))??;
+    request.snapshot = raftpb::Snapshot { data: Some(v2.into()), metadata };
+    if encoding == Encoding::Rows {
+        return Ok(OutgoingSnapshot {
+            message: request,
+            db_bytes: None,
+            db: Box::new(move |mut sink| rows::write(&view, &mut *sink)),
+            guard: Box::new(catch_up),
+        });
+    }
     let measured = tokio::task::spawn_blocking(move || Ok((export::measure(&view)?, view)));
     let (layout, view) = measured
         .await
         .map_err(|error| failed("read the store", error))?
         .map_err(|error: bolt::BoltError| failed("read the store", error))?;
-    request.snapshot = raftpb::Snapshot { data: Some(v2.into()), metadata };
     Ok(OutgoingSnapshot {
         message: request,
-        db_bytes: layout.bytes(),
+        db_bytes: Some(layout.bytes()),
         db: Box::new(move |sink| export::stream(&view, layout, sink).map_err(io::Error::other)),
         guard: Box::new(catch_up),
     })

@@ -6,9 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use backend::{Backend, Options};
-use base::{ClusterId, Index, MemberId};
-use datadir::{import_snapshot_db, received_index};
+use backend::{Backend, Inspection, Options};
+use base::{ClusterId, ErrorChain, Index, MemberId};
+use datadir::{import_snapshot_db, install_store, is_store, received_index};
 use state::{LeaseOptions, LoadedKeys, Machine, MachineOptions, StateError};
 use wire::raftpb;
 
@@ -206,12 +206,19 @@ impl Start<'_> {
         let received = self.received(index);
         tracing::info!(from = %received.display(), "installing the received snapshot");
         let disk = &self.around.disk;
-        let incoming = self.layout.store.with_extension("incoming");
-        import_snapshot_db(disk, &received, index, &incoming, self.store_options())?;
+        let incoming = if is_store(&**disk, &received) {
+            Inspection::open(&**disk, &received)
+                .map_err(|error| StateError::Damaged(ErrorChain(&error).to_string()))?;
+            received
+        } else {
+            let incoming = self.layout.store.with_extension("incoming");
+            import_snapshot_db(disk, &received, index, &incoming, self.store_options())?;
+            incoming
+        };
         if let Some(aside) = aside {
             self.set_aside(aside)?;
         }
-        disk.rename(&incoming, &self.layout.store)
+        install_store(&**disk, &incoming, &self.layout.store)
             .map_err(StartupError::disk("rename the imported store to", &self.layout.store))?;
         self.open_store(member, cluster)
     }

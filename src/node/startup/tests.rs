@@ -300,3 +300,32 @@ async fn a_leader_s_snapshot_that_was_being_taken_is_taken_at_the_next_start() {
     let received = Path::new("/data/member/snap/0000000000000005.snap.db");
     assert!(!disk.exists(received).unwrap(), "the installed snapshot file is removed");
 }
+
+#[tokio::test]
+async fn a_store_that_arrived_as_rows_is_installed_at_the_next_start_if_it_is_intact() {
+    let received = Path::new("/data/member/snap/0000000000000005.snap.db");
+    for is_intact in [true, false] {
+        let disk = SimDisk::new();
+        let mut started = start_on(&disk, &[]).await.unwrap();
+        grow(&mut started, 5, true);
+        end(started);
+        write_received(&disk, 5);
+        let (shared, store): (Arc<dyn Disk>, _) =
+            (Arc::new(disk.clone()), Path::new("/data/member/kv/state.redb"));
+        datadir::import_snapshot_db(&shared, received, 5, store, backend::Options::default())
+            .unwrap();
+        let mut content = disk::read(&disk, store).unwrap();
+        disk.remove_file(store).unwrap();
+        if !is_intact {
+            let alarm = content.windows(4).position(|it| it == b"\x08\x07\x10\x01").unwrap();
+            content[alarm + 1] = 6;
+        }
+        disk::replace(&disk, received, &content).unwrap();
+        let started = start_on(&disk, &[]).await;
+        assert_eq!(disk.exists(store).unwrap(), is_intact);
+        assert_eq!(
+            started.ok().map(|it| it.parts.machine.alarms.list().len()),
+            is_intact.then_some(1)
+        );
+    }
+}

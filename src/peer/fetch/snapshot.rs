@@ -68,7 +68,7 @@ impl Fetcher {
             return Err(unexpected(&url, &reason));
         }
         directory
-            .save(index, start.bytes.split().freeze(), body, STALL_LIMIT)
+            .save(index, start.bytes.split().freeze(), body, STALL_LIMIT, None)
             .await
             .map_err(failed)?;
         Ok(snapshot)

@@ -285,7 +285,8 @@ async fn send_back(puppet: Puppet, message: raftpb::Message, file: Box<dyn DiskF
         let read = file.read_at(&mut bytes, 0)?;
         sink(&bytes[..read])
     });
-    let snapshot = OutgoingSnapshot { message: answer, db, db_bytes, guard: Box::new(()) };
+    let snapshot =
+        OutgoingSnapshot { message: answer, db, db_bytes: Some(db_bytes), guard: Box::new(()) };
     let snapshot = Mutex::new(Some(snapshot));
     *node.events.source.lock() = Some(Box::new(move |_request| {
         snapshot.lock().take().ok_or_else(|| SnapshotError::new("it is sent once"))

@@ -22,7 +22,7 @@ use wire::raftpb::{self, MessageType};
 
 use super::world::{CLUSTER, Node, message, pair, until};
 use crate::{
-    Connector, OutgoingSnapshot, SnapshotDirectory, codec,
+    Connector, Encoding, OutgoingSnapshot, SnapshotDirectory, codec,
     events::Content,
     fetch::{FetchError, Fetcher, Requester},
 };
@@ -79,7 +79,7 @@ fn offer(node: &Node, file_bytes: u64, claimed_bytes: u64) -> Watch {
         Ok(OutgoingSnapshot {
             message,
             db: synthetic(file_bytes, source.read.clone()),
-            db_bytes: claimed_bytes,
+            db_bytes: Some(claimed_bytes),
             guard: Box::new(Released(source.released.clone())),
         })
     }));
@@ -115,10 +115,13 @@ async fn expect_transfer(from: &Node, to: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_of_20_mb_goes_both_ways() {
+async fn a_file_of_20_mb_goes_both_ways_in_the_encoding_that_the_receiver_accepts() {
     let (a, b) = pair().await;
+    b.events.accepts_rows.store(true, Ordering::Relaxed);
     expect_transfer(&a, &b).await;
     expect_transfer(&b, &a).await;
+    assert_eq!(*a.events.encodings.lock(), [Encoding::Rows]);
+    assert_eq!(*b.events.encodings.lock(), [Encoding::Rows, Encoding::Bolt]);
     assert_eq!((a.unreachable(), b.unreachable()), (0, 0));
     a.stop().await;
     b.stop().await;
@@ -295,7 +298,13 @@ async fn removing_the_peer_ends_its_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sender_that_breaks_off_leaves_no_file() {
+    break_off(Encoding::Bolt.path()).await;
+    break_off(Encoding::Rows.path()).await;
+}
+
+async fn break_off(path: &str) {
     let node = Node::start(0xa).await;
+    node.events.accepts_rows.store(true, Ordering::Relaxed);
     let address = node.url.trim_start_matches("http://");
     let mut io = TcpStream::connect(address).await.unwrap();
     let mut snapshot = message(MessageType::MsgSnap, MemberId::new(0xb), node.id);
@@ -304,7 +313,7 @@ async fn a_sender_that_breaks_off_leaves_no_file() {
     codec::put_framed(&snapshot, &mut body);
     body.extend_from_slice(&[1; 100_000]);
     let head = format!(
-        "POST /raft/snapshot HTTP/1.1\r\nHost: {address}\r\nX-Etcd-Cluster-ID: {CLUSTER}\r\n\
+        "POST {path} HTTP/1.1\r\nHost: {address}\r\nX-Etcd-Cluster-ID: {CLUSTER}\r\n\
          X-Server-Version: 3.4.23\r\nX-Min-Cluster-Version: 3.0.0\r\n\
          Content-Length: {}\r\n\r\n",
         body.len() + 1

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use wire::raftpb::{self, MessageType};
 
 use crate::{
-    Connector, OutgoingSnapshot, PeerCounters, PeerEvents, SnapshotDirectory, SnapshotError, Terms,
-    Timeouts, Transport, TransportConfig, codec::StreamKind, serve,
+    Connector, Encoding, OutgoingSnapshot, PeerCounters, PeerEvents, SnapshotDirectory,
+    SnapshotError, Terms, Timeouts, Transport, TransportConfig, codec::StreamKind, serve,
 };
 
 /// The cluster of all members here.
@@ -50,6 +50,10 @@ pub(super) struct Recorder {
     pub(super) snapshots: Mutex<Vec<(raftpb::Message, PathBuf)>>,
     /// Whether snapshots from peers are refused.
     pub(super) refuse_snapshots: AtomicBool,
+    /// Unless it is set, the member answers the negotiation as stock etcd does.
+    pub(super) accepts_rows: AtomicBool,
+    /// The encodings in which snapshots were built, and `Rows` for each one that was loaded.
+    pub(super) encodings: Mutex<Vec<Encoding>>,
     pub(super) source: Mutex<Option<SnapshotSource>>,
 }
 
@@ -78,10 +82,22 @@ impl PeerEvents for Recorder {
         self.was_removed.store(true, Ordering::Relaxed);
     }
 
+    fn load_rows(
+        &self,
+        rows: &mut dyn std::io::Read,
+        _index: u64,
+        db: &std::path::Path,
+    ) -> std::io::Result<()> {
+        self.encodings.lock().push(Encoding::Rows);
+        std::io::copy(rows, &mut std::fs::File::create_new(db)?).map(drop)
+    }
+
     fn snapshot_for(
         &self,
         request: raftpb::Message,
+        encoding: Encoding,
     ) -> BoxFuture<'static, Result<OutgoingSnapshot, SnapshotError>> {
+        self.encodings.lock().push(encoding);
         let built = match &*self.source.lock() {
             Some(source) => source(request),
             None => Err(SnapshotError::new("no snapshot here")),
@@ -149,10 +165,16 @@ impl Node {
         };
         let transport = Transport::new(config, events.clone()).unwrap();
         let serving = CancellationToken::new();
+        let recorder = events.clone();
+        let hide_rows = axum::middleware::map_request(move |request: axum::extract::Request| {
+            let is_hidden = request.uri().path() == Encoding::Rows.path()
+                && !recorder.accepts_rows.load(Ordering::Relaxed);
+            async move { if is_hidden { Err(http::StatusCode::NOT_FOUND) } else { Ok(request) } }
+        });
         let server = tokio::spawn(serve(
             listener,
             None,
-            transport.router(),
+            transport.router().layer(hide_rows),
             Terms {
                 timeouts: Timeouts::DEFAULT,
                 reserved: Pool::new(PEERS),

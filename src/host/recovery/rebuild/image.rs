@@ -22,7 +22,7 @@ use crate::{
         rebuild::{
             RebuildPaths,
             fetch::PART,
-            is_accepted,
+            import_cache, is_accepted,
             seed_log::{ImageFacts, Salvager, SeedLog},
             stage::check_space,
         },
@@ -52,10 +52,16 @@ pub(crate) async fn image(
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
     let made = match source(host, &rebuild, choice) {
-        StoppedMember::Snapshot(path) => tokio::task::spawn_blocking(move || {
-            take(&path, &rebuild, &member)
-                .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
-        }),
+        StoppedMember::Snapshot(path) => {
+            // `take` reports an unreadable file.
+            let bytes = RealDisk.open(&path, Open::Read).and_then(|file| file.len()).ok();
+            let member =
+                member.in_recovery(bytes.and_then(|it| import_cache::flag(host, choice, it)));
+            tokio::task::spawn_blocking(move || {
+                take(&path, &rebuild, &member)
+                    .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
+            })
+        }
         StoppedMember::Log(log) => {
             // Older agents can neither read a salvage record nor wait for a deferred verification.
             let is_current = host.control.state().group.understands(SALVAGE_VERSION);

@@ -20,7 +20,10 @@ use crate::{
     archives::{self, Note, has_note, leave_note},
     error::PathError,
     host::Host,
-    recovery::{error::RecoveryError, rebuild::RebuildPaths},
+    recovery::{
+        error::RecoveryError,
+        rebuild::{RebuildPaths, import_cache},
+    },
 };
 
 /// File name under which the seed's archive keeps the image.
@@ -63,7 +66,14 @@ pub(crate) async fn install(
     if !work.is_done()? {
         kept.supervisor.stop().await?;
     }
-    let done = tokio::task::spawn_blocking(move || work.carry_out()).await;
+    let cache = import_cache::path(host, choice);
+    let done = tokio::task::spawn_blocking(move || {
+        if let Some(cache) = cache {
+            import_cache::remove(&cache);
+        }
+        work.carry_out()
+    })
+    .await;
     let paths = done??;
     let kept = paths.first().map(|data_paths| data_paths.join(KEPT_IMAGE));
     let kept = kept.filter(|kept| settings.disk.exists(kept).unwrap_or(false));

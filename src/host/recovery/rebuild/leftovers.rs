@@ -15,7 +15,10 @@ use spec::DataPaths;
 use crate::{
     error::PathError,
     host::Host,
-    recovery::{error::RecoveryError, rebuild::RebuildPaths},
+    recovery::{
+        error::RecoveryError,
+        rebuild::{RebuildPaths, import_cache},
+    },
     storage::{
         scratch::{clear, clear_member},
         stock_member::log_position,
@@ -24,8 +27,16 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The suffixes of an image and of its drafts (docs/on-disk.md).
-const IMAGE_SUFFIXES: [&str; 7] =
-    ["", ".part", ".part.store", ".part.unfinished", ".part.v2", ".next", ".backup"];
+const IMAGE_SUFFIXES: [&str; 8] = [
+    "",
+    ".part",
+    ".part.store",
+    ".part.unfinished",
+    ".part.v2",
+    ".next",
+    ".backup",
+    import_cache::SUFFIX,
+];
 
 /// Cleans up once after each aborted attempt, including those from before the agent started. Never
 /// returns.

@@ -24,7 +24,7 @@ use crate::{
         rebuild::{
             self, RebuildPaths,
             fetch::{StageRequest, fetch},
-            is_accepted,
+            import_cache, is_accepted,
             numbering::{self, BUMP},
         },
         scratch_member::{DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, stock::StockEtcd},
@@ -50,11 +50,15 @@ pub(crate) async fn stage(
     rebuild.is_allowed(host)?;
     let state = host.control.state();
     let image = state.recovery.as_ref().and_then(|recovery| recovery.image.as_ref());
-    let built = Box::pin(build(host, name, rebuild.clone(), attempt, choice, desired));
+    let is_only_restore =
+        member != choice.seed && host.nodes().len() == 1 && runs_as_seed(host, name, choice)?;
+    let cache = import_cache::flag(host, choice, desired.bytes).filter(|_| !is_only_restore);
+    let built =
+        Box::pin(build(host, name, rebuild.clone(), attempt, choice, desired, cache.clone()));
     if member != choice.seed || image.is_none_or(|image| !image.is_unverified) {
         return built.await;
     }
-    let verified = verify(host, name, &rebuild, attempt);
+    let verified = verify(host, name, &rebuild, attempt, cache);
     // Every member of this host may be built at the same time.
     let at_once = u64::try_from(host.nodes().len()).unwrap_or(u64::MAX).saturating_add(1);
     if check_space(&rebuild, desired.bytes.saturating_mul(at_once)).is_err() {
@@ -71,10 +75,11 @@ async fn verify(
     name: &str,
     rebuild: &RebuildPaths,
     attempt: Attempt,
+    cache_flag: Option<String>,
 ) -> Result<(), RecoveryError> {
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
-    serve(member, rebuild.image.clone()).await?;
+    serve(member.in_recovery(cache_flag), rebuild.image.clone()).await?;
     host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await?;
     Ok(())
 }
@@ -98,6 +103,7 @@ async fn build(
     attempt: Attempt,
     choice: &Choice,
     desired: &StageRequest,
+    cache_flag: Option<String>,
 ) -> Result<String, RecoveryError> {
     let own = desired.members.get(name).ok_or(RecoveryError::NotNewMember)?;
     let user = host.spec()?.and_then(|spec| spec.user.clone());
@@ -107,7 +113,7 @@ async fn build(
     let image = fetch(host, &rebuild, attempt, choice, desired).await?;
     if !runs_as_seed(host, name, choice)? {
         let member = ScratchMember::new(host, rebuild.verified.clone(), &format!("image-{name}"));
-        serve(member.run_by(stock.clone()), image.clone()).await?;
+        serve(member.run_by(stock.clone()).in_recovery(cache_flag.clone()), image.clone()).await?;
     }
     let urls: Vec<String> = desired
         .members
@@ -140,6 +146,7 @@ async fn build(
         arguments.extend(seed.map(|seed| format!("--source-member={seed}"))); // R5
     }
     arguments.extend(abandons_v2_keys(host).then(|| DISCARD_V2_KEYS.to_owned()));
+    arguments.extend(cache_flag);
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {

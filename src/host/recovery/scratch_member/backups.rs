@@ -74,6 +74,7 @@ pub fn try_snapshot(
         clears_alarms: true,
         discards_v2_keys: false,
         disables_auth: true,
+        restore_flags: Vec::new(),
         data_dir: dir.join("test-member"),
         socket: PathBuf::new(),
         log: dir.join(SNAPSHOT_LOG),
