@@ -92,6 +92,10 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
         let found = ctl::ok(Version::V35, &endpoint, &["get", "a"])?;
         ensure_safety!(found.contains("kept"), "{endpoint}: {found}");
     }
+    for entry in fs::read_dir(managed.root().join("data"))? {
+        let name = entry?.file_name();
+        ensure!(!name.to_string_lossy().contains(".image"), "{name:?} is left");
+    }
     Ok(())
 }
 

@@ -1,12 +1,14 @@
 //! Lagging followers catch up by snapshot across implementations, in both directions.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::{
     crash::same_hash_everywhere,
     harness::{
         cluster::{Cluster, Node},
         oracle::Kind,
+        phrases,
+        release::Release,
     },
 };
 
@@ -85,4 +87,43 @@ async fn etcd_node_installs_a_snapshot_from_3_5() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_node_installs_a_snapshot_from_3_4() -> Result<()> {
     lags_behind([Kind::Real34, Kind::Real34, Kind::Ours], 6000).await
+}
+
+/// Rows travel only between two members of this build, and leave a store that a released build can
+/// open if it could open the one before.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn soak_followers_catch_up_at_every_step_of_an_upgrade_and_its_rollback() -> Result<()> {
+    let flags = ["--snapshot-count=20", "--experimental-snapshot-catchup-entries=10"];
+    let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &flags)?;
+    let old = Some(Release::Latest);
+    for node in &mut cluster.nodes {
+        node.release = old;
+        node.start()?;
+    }
+    cluster.ready().await?;
+    for (senders, receiver) in [(old, None), (None, None), (None, old)] {
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        for node in &mut cluster.nodes[..2] {
+            node.release = senders;
+            node.start()?;
+        }
+        cluster.ready().await?;
+        cluster.nodes[0].api()?.put("large", &"v".repeat(300_000)).await?;
+        write(&cluster.nodes[0], "missed", 200).await?;
+        cluster.nodes[2].release = receiver;
+        cluster.nodes[2].start()?;
+        cluster.ready().await?;
+        same_hash_everywhere(&cluster).await?;
+        ensure!(cluster.nodes[2].snapshots_received()? > 0, "it caught up without a snapshot");
+        let log = cluster.nodes[2].process.as_ref().context("started")?.log();
+        let line = log.lines().rfind(|it| it.contains(phrases::node::RECEIVING_SNAPSHOT));
+        let used_rows = line.context("a transfer")?.contains("Rows");
+        ensure!(used_rows == senders.or(receiver).is_none(), "{line:?}");
+        let stores = cluster.nodes[2].data_dir().join("member/kv");
+        for entry in std::fs::read_dir(stores)? {
+            let name = entry?.file_name();
+            ensure!(!name.to_string_lossy().contains("damaged"), "{name:?}");
+        }
+    }
+    Ok(())
 }
