@@ -19,6 +19,7 @@ mod join;
 mod log;
 mod restart;
 mod store;
+mod store_format;
 mod v2_data;
 mod verify;
 

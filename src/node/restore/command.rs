@@ -56,6 +56,9 @@ Usage:
     Start the raft log above index N, and at least 1000000000000 above the index of SOURCE. N must be the same for all members.
     An auth token names a raft index, and stock etcd waits for that index before it rejects a token of the old cluster.
     Choose N above the old cluster's index.
+  --store-format-of DIR
+    Use the store format of the member in data directory DIR, so that the same builds can read the result.
+    The latest format is used by default, and if DIR has no readable store.
   --import-cache FILE
     Share one import between restores of the same backup on this machine, which may run concurrently. The first one writes
     FILE, which is as large as the store, and the others copy it. Delete FILE afterwards. The flag has no effect if FILE
@@ -82,6 +85,7 @@ const MEMBER_FLAGS: [(&str, &str); 6] = [
 struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
+store_format_of: Option<PathBuf>,
     import_cache: Option<PathBuf>,
     no_fsync: bool,
     /// The given flags from [`MEMBER_FLAGS`], with their values.
@@ -146,7 +150,7 @@ impl Arguments {
                             | "etcd-version"
                             | "import-cache"
                             | "source-member"
-                            | "source-wal-dir"
+                            | "source-wal-dir" | "store-format-of"
                     ) || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
                         return Err(format!("unknown flag --{name}"));
@@ -198,6 +202,7 @@ impl Arguments {
                 self.version = Some(value.parse::<NodeVersion>().map_err(invalid)?);
             }
             "import-cache" => self.import_cache = Some(PathBuf::from(value)),
+"store-format-of" => self.store_format_of = Some(PathBuf::from(value)),
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
             _ => self.member.push((name.to_owned(), value.to_owned())),
         }
@@ -213,13 +218,15 @@ impl Arguments {
             .map(|(name, value)| format!("--{name}={value}"))
             .chain(self.no_fsync.then(|| "--unsafe-no-fsync".to_owned()))
             .collect();
-        let config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
+        let mut config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
             Command::Run { config, .. } => config,
             Command::Help | Command::Version => {
                 return Err("these flags do not describe a member".to_owned());
             }
         };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+let like = self.store_format_of.as_ref().map(|dir| Layout::new(dir, dir).store);
+config.settings.backend.format = like.and_then(|store| backend::format_of(&*disk, &store));
         let path = self.source.clone().unwrap_or_default();
         let source = match (disk.list(&path).is_ok(), &self.source_wal) {
             (true, Some(wal)) => RestoreSource::Member(Layout::new(&path, wal)),

@@ -1,0 +1,121 @@
+//! A member with large values can return to a released build: after a failed upgrade, and after a
+//! change to store format 2 and back.
+
+use anyhow::{Result, ensure};
+use backend::{Format, format_of};
+use disk::RealDisk;
+use wire::etcdserverpb::{DefragmentRequest, StatusRequest};
+
+use crate::{
+    harness::{
+        cluster::{Cluster, Node},
+        grow::MemberKind,
+        oracle::Kind,
+        release::Release,
+    },
+    node::restore,
+};
+
+async fn fill(node: &Node) -> Result<()> {
+    let mut api = node.api()?;
+    for number in 0..60 {
+        api.put(&format!("k{number}"), &format!("{number:03}").repeat(3000)).await?;
+    }
+    Ok(())
+}
+
+async fn hash(node: &Node) -> Result<(u32, i64)> {
+    let mut api = node.api()?;
+    api.get("k0").await?;
+    Ok(api.hash_kv(0).await?)
+}
+
+async fn defragmented_bytes(node: &Node) -> Result<i64> {
+    let mut api = node.api()?;
+    api.maintenance.defragment(DefragmentRequest {}).await?;
+    Ok(api.maintenance.status(StatusRequest {}).await?.into_inner().db_size)
+}
+
+fn restart(node: &mut Node, format: Option<&str>) -> Result<()> {
+    node.stop()?;
+    node.release = None;
+    node.start_in(format.map(|it| ("EM_STORE_FORMAT".to_owned(), it.to_owned())).as_slice())
+}
+
+async fn roll_back(cluster: &mut Cluster, index: usize) -> Result<()> {
+    let node = &mut cluster.nodes[index];
+    let before = hash(node).await?;
+    node.stop()?;
+    node.release = Some(Release::Latest);
+    node.start()?;
+    cluster.ready().await?;
+    let node = &cluster.nodes[index];
+    ensure!(hash(node).await? == before);
+    ensure!(!node.data_dir().join("member/kv/state.redb.damaged-1").exists());
+    Ok(())
+}
+
+async fn released_member() -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(&[Kind::Ours], &["--snapshot-count=10"])?;
+    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].start()?;
+    cluster.ready().await?;
+    fill(&cluster.nodes[0]).await?;
+    Ok(cluster)
+}
+
+#[tokio::test]
+async fn a_store_changes_its_format_only_on_request() -> Result<()> {
+    let mut cluster = released_member().await?;
+    restart(&mut cluster.nodes[0], None)?;
+    cluster.ready().await?;
+    fill(&cluster.nodes[0]).await?;
+    let bytes = defragmented_bytes(&cluster.nodes[0]).await?;
+    roll_back(&mut cluster, 0).await?;
+    let before = hash(&cluster.nodes[0]).await?;
+
+    restart(&mut cluster.nodes[0], Some("2"))?;
+    cluster.ready().await?;
+    ensure!(defragmented_bytes(&cluster.nodes[0]).await? < bytes * 2 / 3);
+    ensure!(hash(&cluster.nodes[0]).await? == before);
+
+    restart(&mut cluster.nodes[0], Some("1"))?;
+    cluster.ready().await?;
+    ensure!(hash(&cluster.nodes[0]).await? == before);
+    roll_back(&mut cluster, 0).await
+}
+
+#[tokio::test]
+async fn soak_a_member_that_joins_during_an_upgrade_can_be_rolled_back() -> Result<()> {
+    for is_leader_upgraded in [false, true] {
+        let mut cluster = released_member().await?;
+        // After a restart, the leader has no entries from before its snapshot.
+        cluster.nodes[0].stop()?;
+        cluster.nodes[0].release = (!is_leader_upgraded).then_some(Release::Latest);
+        cluster.nodes[0].start()?;
+        cluster.ready().await?;
+        let new = cluster.reserve(Kind::Ours)?;
+        cluster.join(0, new, MemberKind::Voter).await?;
+        cluster.ready().await?;
+        ensure!(cluster.nodes[new].snapshots_received()? > 0);
+        roll_back(&mut cluster, new).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restore_can_keep_the_format_of_the_member_that_it_replaces() -> Result<()> {
+    let mut cluster = released_member().await?;
+    let node = &mut cluster.nodes[0];
+    node.stop()?;
+    for (like, expected) in [(node.data_dir(), Format::V1), (node.root().join("lost"), Format::V2)] {
+        let dir = node.root().join(format!("restored-{expected}"));
+        let mut arguments = restore::flags(node, &dir);
+        arguments.push(format!("--store-format-of={}", like.display()));
+        arguments.push(node.data_dir().display().to_string());
+        let output = restore::ours(&arguments)?;
+        ensure!(output.code == 0, "{output:?}");
+        ensure!(format_of(&RealDisk, &dir.join("member/kv/state.redb")) == Some(expected));
+    }
+    Ok(())
+}
