@@ -169,11 +169,12 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
             ))
         })?;
     }
-if let Some((name, value)) = environment.iter().find(|(name, _)| name == "EM_STORE_FORMAT") {
-let format = value.parse().ok().and_then(backend::Format::from_number);
-let invalid = || Refusal::invalid(format!("invalid value {value:?} for {name}: use 1 or 2"));
-config.settings.backend.format = Some(format.ok_or_else(invalid)?);
-}
+    if let Some((name, value)) = environment.iter().find(|(name, _)| name == "EM_STORE_FORMAT") {
+        let format = value.parse().ok().and_then(backend::Format::from_number);
+        let invalid =
+            || Refusal::invalid(format!("invalid value {value:?} for {name}: use 1 or 2"));
+        config.settings.backend.format = Some(format.ok_or_else(invalid)?);
+    }
     config.client_port.memory_bytes = client_port::memory_bytes(environment)?;
     refuse_to_force_a_managed_dir(&config)?;
     notes.extend(disposition::check(&given)?);

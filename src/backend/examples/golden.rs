@@ -1,5 +1,5 @@
 //! Creates the golden file that later versions must still read. Run once per format:
-//! `cargo run -p backend --example golden src/backend/testdata/format-1.redb`
+//! `cargo run -p backend --example golden src/backend/testdata/format-2.redb`
 
 use std::{error::Error, path::PathBuf, sync::Arc};
 
@@ -20,6 +20,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     batch.put(Bucket::Key, "large", vec![b'L'; 10_000]);
+    for (revision, length) in [(1, 600), (2, 30_000)] {
+        batch.put(Bucket::Key, vec![revision; 17], b"abc".repeat(length / 3));
+    }
     backend.write(batch)?;
     backend.flush()?;
     let mut batch = WriteBatch::new();

@@ -85,7 +85,7 @@ const MEMBER_FLAGS: [(&str, &str); 6] = [
 struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
-store_format_of: Option<PathBuf>,
+    store_format_of: Option<PathBuf>,
     import_cache: Option<PathBuf>,
     no_fsync: bool,
     /// The given flags from [`MEMBER_FLAGS`], with their values.
@@ -150,7 +150,8 @@ impl Arguments {
                             | "etcd-version"
                             | "import-cache"
                             | "source-member"
-                            | "source-wal-dir" | "store-format-of"
+                            | "source-wal-dir"
+                            | "store-format-of"
                     ) || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
                         return Err(format!("unknown flag --{name}"));
@@ -202,7 +203,7 @@ impl Arguments {
                 self.version = Some(value.parse::<NodeVersion>().map_err(invalid)?);
             }
             "import-cache" => self.import_cache = Some(PathBuf::from(value)),
-"store-format-of" => self.store_format_of = Some(PathBuf::from(value)),
+            "store-format-of" => self.store_format_of = Some(PathBuf::from(value)),
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
             _ => self.member.push((name.to_owned(), value.to_owned())),
         }
@@ -225,8 +226,8 @@ impl Arguments {
             }
         };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-let like = self.store_format_of.as_ref().map(|dir| Layout::new(dir, dir).store);
-config.settings.backend.format = like.and_then(|store| backend::format_of(&*disk, &store));
+        let like = self.store_format_of.as_ref().map(|dir| Layout::new(dir, dir).store);
+        config.settings.backend.format = like.and_then(|store| backend::format_of(&*disk, &store));
         let path = self.source.clone().unwrap_or_default();
         let source = match (disk.list(&path).is_ok(), &self.source_wal) {
             (true, Some(wal)) => RestoreSource::Member(Layout::new(&path, wal)),

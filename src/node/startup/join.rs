@@ -49,8 +49,8 @@ pub(super) async fn check(start: &Start<'_>) -> Result<Joined, StartupError> {
         .filter(|other| other.id != member.get())
         .map(|other| (MemberId::new(other.id), other.peer_urls))
         .collect();
-let urls: Vec<String> = remotes.iter().flat_map(|(_, urls)| urls).cloned().collect();
-let format = store_format::of_peers(&start.around.fetcher, &urls).await;
+    let urls: Vec<String> = remotes.iter().flat_map(|(_, urls)| urls).cloned().collect();
+    let format = store_format::of_peers(&start.around.fetcher, &urls).await;
     Ok(Joined { member, cluster: running.cluster, version, format, remotes })
 }
 

@@ -52,15 +52,15 @@ pub(super) struct Lost {
 }
 
 impl Start<'_> {
-/// `format` applies unless the settings name one.
-fn store_options(&self, format: Option<Format>) -> Options {
-let options = store_options(self.config, self.around);
-Options { format: options.format.or(format), ..options }
-}
+    /// `format` applies unless the settings name one.
+    fn store_options(&self, format: Option<Format>) -> Options {
+        let options = store_options(self.config, self.around);
+        Options { format: options.format.or(format), ..options }
+    }
 
-/// The format of the store that is about to be replaced.
-fn old_format(&self) -> Option<Format> {
-backend::format_of(&*self.around.disk, &self.layout.store)
+    /// The format of the store that is about to be replaced.
+    fn old_format(&self) -> Option<Format> {
+        backend::format_of(&*self.around.disk, &self.layout.store)
     }
 
     /// Opens or creates the store, and loads the state machine from it.
@@ -77,12 +77,12 @@ backend::format_of(&*self.around.disk, &self.layout.store)
         member: MemberId,
         cluster: ClusterId,
         keys: Option<LoadedKeys>,
-format: Option<Format>,
+        format: Option<Format>,
     ) -> Result<Opened, StartupError> {
         let disk = Arc::clone(&self.around.disk);
         let backend = Backend::open(disk, &self.layout.store, self.store_options(format))
             .map_err(StartupError::Store)?;
-tracing::info!(store_format = backend.format().number(), "opened the store");
+        tracing::info!(store_format = backend.format().number(), "opened the store");
         self.defragment(&backend)?;
         let half_up = self.config.settings.election.as_millis() * 3;
         let ttl_min_seconds = i64::try_from(half_up.div_ceil(2000)).unwrap_or(i64::MAX);
@@ -152,7 +152,7 @@ tracing::info!(store_format = backend.format().number(), "opened the store");
             }
         };
         if index == 0 {
-let format = self.old_format();
+            let format = self.old_format();
             if let Some(aside) = &aside {
                 self.set_aside(aside)?;
             }
@@ -222,7 +222,13 @@ let format = self.old_format();
             received
         } else {
             let incoming = self.layout.store.with_extension("incoming");
-            import_snapshot_db(disk, &received, index, &incoming, self.store_options(self.old_format()))?;
+            import_snapshot_db(
+                disk,
+                &received,
+                index,
+                &incoming,
+                self.store_options(self.old_format()),
+            )?;
             incoming
         };
         if let Some(aside) = aside {

@@ -108,7 +108,8 @@ async fn a_restore_can_keep_the_format_of_the_member_that_it_replaces() -> Resul
     let mut cluster = released_member().await?;
     let node = &mut cluster.nodes[0];
     node.stop()?;
-    for (like, expected) in [(node.data_dir(), Format::V1), (node.root().join("lost"), Format::V2)] {
+    for (like, expected) in [(node.data_dir(), Format::V1), (node.root().join("lost"), Format::V2)]
+    {
         let dir = node.root().join(format!("restored-{expected}"));
         let mut arguments = restore::flags(node, &dir);
         arguments.push(format!("--store-format-of={}", like.display()));

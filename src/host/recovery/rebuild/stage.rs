@@ -135,7 +135,7 @@ async fn build(
         format!("--initial-advertise-peer-urls={}", own.join(",")),
         format!("--bump-revision={raise}"),
         "--mark-compacted".to_owned(),
-format!("--store-format-of={}", rebuild.paths.data_dir.display()),
+        format!("--store-format-of={}", rebuild.paths.data_dir.display()),
     ];
     arguments
         .extend(rebuild.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));

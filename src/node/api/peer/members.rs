@@ -25,7 +25,7 @@ pub(super) fn router(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/members", any(members))
         .route("/version", any(version))
-.route("/members/store-format", any(store_format))
+        .route("/members/store-format", any(store_format))
         .route("/members/hashkv", any(hash_kv))
         .route("/members/promote/{id}", any(promote))
         .route("/downgrade/enabled", any(downgrade_enabled))
@@ -43,7 +43,7 @@ async fn members(State(server): State<Arc<Server>>, method: Method) -> Response 
 
 /// Stock etcd lacks this endpoint. A joining member chooses its own format by it.
 async fn store_format(State(server): State<Arc<Server>>, method: Method) -> Response {
-refuse_method(&method).unwrap_or_else(|| server.backend().format().to_string().into_response())
+    refuse_method(&method).unwrap_or_else(|| server.backend().format().to_string().into_response())
 }
 
 fn members_json(members: &[state::Member]) -> String {
