@@ -102,6 +102,6 @@ pub(super) fn arguments<'a>(command: &'a str, timeout: &'a str) -> Vec<&'a str> 
     words
 }
 
-pub(super) fn show(command: &str, output: &Said) {
+pub(crate) fn show(command: &str, output: &Said) {
     note(&format!("$ {command}\n{}{}exit status {}", output.out, output.err, output.code));
 }
