@@ -171,6 +171,9 @@ pub(super) fn activity(
         let text = format!("for {}: {reason}", elapsed(pause.since_ms, now_ms));
         return answer(Level::Warning, "PAUSED", text);
     }
+    if let Some(drain) = &report.drain {
+        return answer(Level::Busy, "HOST DRAIN", &*drain.text);
+    }
     let revision = report.spec_revision;
     if !report.maintenance.is_empty() {
         return answer(Level::Busy, "WORKING", report.maintenance.join("; "));

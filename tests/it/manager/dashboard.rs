@@ -281,6 +281,20 @@ fn soak_an_open_page_costs_little_and_stays_current_while_a_host_is_lost() -> Re
 }
 
 #[test]
+fn soak_the_page_shows_a_drain() -> Result<()> {
+    let hosts = Hosts::with_tls(3, "")?;
+    hosts.apply()?;
+    let output = hosts.run(&["drain", "10.0.34.17", "--reason", "kernel"])?;
+    ensure!(output.code == 0, "{output:?}");
+    let mut page = open_on_workstation(&hosts)?;
+    page.shows(1, ".member.drained:has-text('n17')")?;
+    page.shows(1, ".answer.busy:has-text('kernel')")?;
+    page.shows(1, "#member-notes li:has-text('kernel')")?;
+    page.shows(1, ".next-command:has-text('undrain 10.0.34.17')")?;
+    page.check("drained")
+}
+
+#[test]
 fn soak_older_agents_only_lack_charts() -> Result<()> {
     let mut hosts = Hosts::of_release(Release::Second, 3, 0, BACKUP)?;
     hosts.apply()?;

@@ -47,6 +47,11 @@ fn warnings_do_not_prolong_a_wait() {
 fn a_degraded_changing_or_lagging_cluster_prolongs_a_wait() {
     assert_eq!(rating(|it| it.members[0].health = "unknown".to_owned()), (1, false));
     assert_eq!(rating(|it| it.hosts[0].answers = false), (1, false));
+    let drain = json!({
+        "host": "h", "nodes": ["n1"], "reason": "", "since_ms": 1, "until_reboot": false,
+        "phase": "draining", "text": "h is being drained",
+    });
+    assert_eq!(rating(|it| it.drain = from_value(drain).unwrap()), (1, false));
     assert_eq!(rating(|it| it.goal = Some("restart".to_owned())), (0, false));
     assert_eq!(rating(|it| it.notes.push(format!("{}: slow", agent::STATE_IS_BEHIND))), (1, false));
 }

@@ -83,7 +83,7 @@ fn critical_fault(report: &StatusReport) -> Option<&'static str> {
 /// The reasons not to rely on members that are healthy at this moment.
 fn unsettled(report: &StatusReport) -> Vec<String> {
     let lagging = report.notes.iter().filter(|note| LAGGING.iter().any(|it| note.starts_with(it)));
-    lagging.cloned().collect()
+    lagging.chain(report.drain.iter().map(|drain| &drain.text)).cloned().collect()
 }
 
 /// Joins the lines of a message, and removes its control characters.

@@ -34,6 +34,8 @@
  * @property {string} [rebuilding]
  * @property {{voters: number, healthy: number, tolerance: number}} quorum
  * @property {{host: string}} agent
+ * @property {{text: string}[]} [weak_points]
+ * @property {{nodes: string[], phase: string, text: string} | null} [drain]
  * @property {Member[]} members
  * @property {Host[]} hosts
  * @property {ClientCertificate[]} [client_certificates]

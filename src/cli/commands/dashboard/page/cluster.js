@@ -64,7 +64,16 @@ export function renderCluster(overview, status) {
   const kind = status.rebuilding ?? overview.operation?.kind;
   if (kind === "restore" || kind === "recovery") fill(byId("quorum"));
   else renderQuorum(status);
-  renderTopology(status.members);
+  renderTopology(status);
+  renderNotes(status);
+}
+
+/** @param {Status} status */
+function renderNotes({ drain, weak_points: points = [] }) {
+  const notes = points.map(({ text }) => element("li", "", element("span", "badge", "note"), prose(text)));
+  if (drain) notes.unshift(element("li", "", element("span", "badge busy", "drain"), drain.text));
+  byId("member-notes").hidden = notes.length === 0;
+  fill(byId("member-notes"), ...notes);
 }
 
 /**
@@ -120,12 +129,15 @@ function renderQuorum({ quorum: { voters, healthy, tolerance }, members }) {
   fill(byId("quorum"), ...votes, element("span", "muted", needed), element("span", `badge ${level}`, text));
 }
 
-/** @param {Member[]} members */
-function renderTopology(members) {
+/** @param {Status} status */
+function renderTopology({ members, drain }) {
   // A leader that was cut off may still claim the role, so prefer a healthy one.
   const leaders = members.filter((member) => member.role === "leader");
   const leader = leaders.find((member) => member.health === "healthy") ?? leaders[0];
-  const cards = members.map(memberCard);
+  const drained = drain?.phase === "drained" ? drain.nodes : [];
+  const cards = members.map((member, index) =>
+    memberCard(member, index, drained.includes(member.name) && member.state !== "running"),
+  );
   const others = cards.filter((_, index) => members[index] !== leader);
   fill(
     byId("topology"),
@@ -139,10 +151,11 @@ function renderTopology(members) {
 /**
  * @param {Member} member
  * @param {number} index
+ * @param {boolean} isDrained
  */
-function memberCard(member, index) {
+function memberCard(member, index, isDrained) {
   const { db_bytes: size, quota_bytes: quota, lag, uptime_s: uptime } = member;
-  const level = HEALTH_LEVELS[member.health];
+  const level = isDrained ? "busy" : HEALTH_LEVELS[member.health];
   const share = size !== null && quota ? ` · ${Math.round((100 * size) / quota) || "<1"}% of quota` : "";
   const facts = [
     ["Database", size !== null && bytes(size) + share],
@@ -153,7 +166,7 @@ function memberCard(member, index) {
   const state = ["running", "unknown"].includes(member.state) ? member.health : member.state;
   return element(
     "article",
-    `member ${member.health} ${member.role ?? ""}`,
+    `member ${isDrained ? "drained" : member.health} ${member.role ?? ""}`,
     element(
       "header",
       "",
@@ -161,7 +174,7 @@ function memberCard(member, index) {
       element("h3", "", member.name),
       member.role && element("span", member.role === "leader" ? "badge leads" : "badge", member.role),
       element("span", "muted", [member.host, member.zone].filter(Boolean).join(" · ")),
-      element("span", `health ${level}`, element("span", "icon"), state),
+      element("span", `health ${level}`, element("span", "icon"), isDrained ? "drained" : state),
     ),
     member.reason && element("p", "reason", member.reason),
     facts.length > 0 &&
