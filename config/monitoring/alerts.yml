@@ -187,6 +187,14 @@ groups:
           summary: "The agents of cluster {{ $labels.cluster }} have no quorum, so they cannot change or repair it."
           runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdagentsnoquorum
 
+      - alert: EtcdDrainOverdue
+        expr: max by (cluster) (etcd_manager_drain_age_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A host of cluster {{ $labels.cluster }} has held the drain lock for {{ $value | humanizeDuration }}."
+          runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcddrainoverdue
+
       - alert: EtcdCertificateExpiring
         expr: max by (cluster) (etcd_manager_certificate_warnings) > 0
         for: 15m

@@ -9,6 +9,7 @@ pub(crate) mod dashboard;
 pub(crate) mod deltas;
 pub(crate) mod destroy;
 pub(crate) mod doctor;
+pub(crate) mod drain;
 pub(crate) mod endpoints;
 pub(crate) mod generated;
 pub(crate) mod health_check;

@@ -234,6 +234,17 @@ fn a_lost_control_quorum_is_recognised_by_its_field_or_the_note_of_older_agents(
 }
 
 #[test]
+fn a_drain_names_its_end_and_warns_after_an_hour() {
+    let held = control::Drain { host: "10.0.34.15".to_owned(), ..control::Drain::default() };
+    for (now_ms, warnings) in [(3_599_000, 0), (3_600_000, 1)] {
+        let mut report = StatusReport { warnings: Vec::new(), advice: None, ..healthy() };
+        super::drain::add(&mut report, &held, now_ms);
+        assert_eq!(report.warnings.len(), warnings);
+        assert!(shown(&report).contains("etcd-manager undrain 10.0.34.15"));
+    }
+}
+
+#[test]
 fn the_document_reads_back() {
     let text = serde_json::to_string(&report()).unwrap();
     assert_eq!(serde_json::from_str::<StatusReport>(&text).unwrap(), report());

@@ -201,6 +201,21 @@ tests:
           - { labels: '{alertname="EtcdAgentsNoQuorum"}', value: 1 }
           - { labels: '{alertname="EtcdAgentDown", instance="a"}', value: 1 }
 
+  - name: a drain is forgotten
+    interval: 1m
+    input_series:
+      - *up
+      - *control
+      - *tolerance
+      - *voters
+      - { series: 'etcd_manager_drain_age_seconds{job="etcd-manager", cluster="c", instance="a"}', values: 3000+60x30 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 10m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="EtcdDrainOverdue"}', value: 1 }
+
   - name: a member keeps exiting
     interval: 1m
     input_series:
