@@ -37,7 +37,7 @@ pub use self::{
     compact::CompactStep,
     events::{EventPage, EventsError},
     hash::HashKv,
-    load::LoadedKeys,
+    load::{LoadedKeys, check_key_row},
     page::RangePage,
     tally::Counts,
 };

@@ -28,7 +28,9 @@ pub use auth::{Auth, AuthEvent, Identity, Password, hash_password};
 pub use entry::{Envelope, v3_op};
 pub use error::{ApiError, StateError};
 pub use gojson::to_string as to_go_json;
-pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, LoadedKeys, RangePage};
+pub use kv::{
+    CompactStep, Counts, EventPage, EventsError, HashKv, Kv, LoadedKeys, RangePage, check_key_row,
+};
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
 pub use machine::{Applied, Interest, Machine, MachineOptions, Response, StockMembers};
 pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, member_id};

@@ -90,6 +90,17 @@ pub struct LoadedKeys {
     revision: i64,
 }
 
+/// Validates a row of the key bucket as loading does, and returns its revision.
+///
+/// # Errors
+/// `Damaged`.
+pub fn check_key_row(key: &[u8], row: &[u8]) -> Result<i64, StateError> {
+    let decoded = Rev::decode(key).filter(|_| Outline::read(row).is_some());
+    decoded
+        .map(|(rev, _)| rev.main)
+        .ok_or_else(|| StateError::Damaged(format!("key row {key:02x?}")))
+}
+
 impl LoadedKeys {
     /// Reads the keys from `scan`, which must visit all rows of the `key` bucket in order.
     ///
