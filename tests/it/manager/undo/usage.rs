@@ -52,7 +52,7 @@ async fn a_full_quota_is_explained(kind: Kind) -> Result<()> {
     assert_eq!(full["old_bytes"].as_u64().map(|bytes| bytes >> 16), Some(rewrites - 1));
     assert_eq!(full["most_written_keys"][0]["name"], "/jobs/state");
     let text = run(&managed, "backup usage", 0)?;
-    println!("{text}");
+    crate::harness::note(&text);
     ensure!(!format!("{text}{full}").contains("s3cr3t") && !text.contains('\x1b'), "{text}");
 
     let top = usage(&managed, "--sort keys --limit 1 --depth 1")?;
