@@ -165,6 +165,9 @@ pub struct MemberReport {
     /// Number of retained revisions, if there has been no compaction for a day.
     #[serde(default)]
     pub uncompacted: Option<u64>,
+    /// Revision of the last compaction, from the node's metrics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact_revision: Option<u64>,
     /// Free space on the data directory's disk.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
@@ -324,6 +327,7 @@ pub fn unknown_member(name: &str) -> MemberReport {
         quota_bytes: None,
         quota_full_s: None,
         uncompacted: None,
+        compact_revision: None,
         disk_free_bytes: None,
         fsync_ms: None,
         version: None,
@@ -365,7 +369,8 @@ fn answered(member: &mut MemberReport, probe: &Probe, observed: &NodeObservation
         }
         .to_owned()
     });
-    let Measures { fsync, quota, full_in, uncompacted } = probe.measures;
+    let Measures { fsync, quota, full_in, uncompacted, compacted } = probe.measures;
+    member.compact_revision = compacted;
     member.fsync_ms = fsync.map(base::millis);
     (member.quota_bytes, member.uncompacted) = (quota, uncompacted);
     member.quota_full_s = full_in.map(|left| left.as_secs());

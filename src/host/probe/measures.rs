@@ -35,6 +35,8 @@ pub(crate) struct Measures {
     pub(crate) full_in: Option<Duration>,
     /// Retained revisions, if there has been no compaction for a day.
     pub(crate) uncompacted: Option<u64>,
+    /// The revision of the last compaction.
+    pub(crate) compacted: Option<u64>,
 }
 
 /// Total duration and number of WAL syncs since the node started.
@@ -118,6 +120,7 @@ pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Mea
                 quota,
                 full_in: quota.filter(|quota| *quota > 0).and_then(|it| growth.reaches(it)),
                 uncompacted: growth.uncompacted(),
+                compacted: sample_of(&page).map(|sample| sample.compacted),
             });
             last = total;
             let pause = match publish.borrow().fsync {

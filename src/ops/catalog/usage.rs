@@ -162,8 +162,7 @@ impl Members {
                 free_bytes: in_use.map(|in_use| bytes.saturating_sub(in_use)),
             })
         });
-        let compacted =
-            status.members.iter().filter_map(|member| member.uncompacted.and(None::<u64>)).max();
+        let compacted = status.members.iter().filter_map(|member| member.compact_revision).max();
         Some(Self {
             revision: status.members.iter().filter_map(|member| member.revision).max()?,
             compacted: compacted.and_then(|it| i64::try_from(it).ok()),
