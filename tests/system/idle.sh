@@ -36,7 +36,7 @@ measure() {
 }
 # Like an open dashboard, a scrape of the metrics gathers the status of all hosts.
 measure_with_status() {
-    repeat 2 curl -fsS -m 20 http://10.0.0.1:2377/metrics
+    repeat 1 curl -fsS -m 20 http://10.0.0.1:2377/metrics
     measure "$1"
     kill "${background##* }"; background=${background% *}
 }
@@ -64,8 +64,8 @@ repeat 1 "$etcd/etcdctl" --endpoints https://10.0.0.1:2379 --cacert "$app/ca.pem
 
 echo "Share of a core for the agents on hosts 1, 2 and 3:"
 measure "one put a second"
-measure_with_status "and a status from host 1 every 2 s"
+measure_with_status "and a status from host 1 every second"
 add_deltas
 measure "one put a second, and 8,640 deltas"
-measure_with_status "and a status from host 1 every 2 s"
+measure_with_status "and a status from host 1 every second"
 [ "$(find "$work"/[123]/root/var/backups/etcd -name '*-e0-*.zst' | wc -l)" = $((3 * 8640)) ] || failed "the deltas were pruned"
