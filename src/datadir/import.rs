@@ -42,14 +42,8 @@ pub fn import_checked(
     options: Options,
 ) -> Result<i64, StateError> {
     let mut last = 0;
-    state::LoadedKeys::read(|visit| {
-        let check = |key: &[u8], row: &[u8]| {
-            last = base::Revision::of_row(key).map_or(last, base::Revision::get);
-            let valid = visit(key, row).continue_value();
-            valid.ok_or_else(|| StateError::Damaged(format!("key row {key:02x?}")))
-        };
-        import(disk, bolt_file, store, options, check)?.finish(0)
-    })?;
+    let check = |key: &[u8], row: &[u8]| state::check_key_row(key, row).map(|it| last = it);
+    import(disk, bolt_file, store, options, check)?.finish(0)?;
     Ok(last)
 }
 
