@@ -141,7 +141,7 @@ async fn maintain(cluster: Arc<AgentContext>, to: Destination) {
                 cluster.backups.kits.lock().insert(to.name(), report);
             }
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(cluster.cadence.pause(POLL_INTERVAL)).await;
     }
 }
 

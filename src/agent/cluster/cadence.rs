@@ -10,8 +10,8 @@ use tokio::{
 
 /// Tasks with longer periods wake too rarely to matter.
 const ALIGNED_MAX: Duration = Duration::from_secs(5);
-/// A caller joins a poll that started at most this long ago.
-const JOIN_MAX: Duration = Duration::from_millis(50);
+/// A caller joins a poll that started at most this long ago. A task may first have waited for another host.
+const JOIN_MAX: Duration = Duration::from_millis(250);
 
 /// The common origin of all periods.
 #[derive(Debug)]
@@ -60,6 +60,8 @@ impl<K: PartialEq, T: Clone> SharedPoll<K, T> {
             let start = || Started { at: Instant::now(), inputs, result: Arc::default() };
             latest.get_or_insert_with(start).result.clone()
         };
+        // A poll may block the thread, so let the other tasks that are due join it first.
+        tokio::task::yield_now().await;
         result.get_or_init(|| poll).await.clone()
     }
 }

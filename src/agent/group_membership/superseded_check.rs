@@ -59,7 +59,7 @@ pub(crate) async fn run(cluster: Arc<AgentContext>, group: Arc<AgentGroup>) {
             cluster.host.touch();
         }
         before = now;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(cluster.cadence.pause(PAUSE)).await;
         observe(&cluster, &group, None).await;
     }
 }

@@ -41,7 +41,8 @@ pub(super) async fn mark_suspect<F: Future<Output = ()>>(
             }
             known = found;
         }
-        if timeout(POLL_INTERVAL, states.changed()).await.is_ok_and(|changed| changed.is_err()) {
+        let pause = cluster.cadence.pause(POLL_INTERVAL);
+        if timeout(pause, states.changed()).await.is_ok_and(|changed| changed.is_err()) {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -94,7 +94,8 @@ impl<'a> Recorder<'a> {
             }
             // A recovery waits for the buffer.
             let mut states = dirs.cluster.control.watch();
-            drop(timeout(POLL_INTERVAL, states.wait_for(|state| state.recovery.is_some())).await);
+            let pause = dirs.cluster.cadence.pause(POLL_INTERVAL);
+            drop(timeout(pause, states.wait_for(|state| state.recovery.is_some())).await);
         }
     }
 
