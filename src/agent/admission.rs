@@ -135,7 +135,10 @@ impl Condition {
             Self::SuspendedApply if state.deferred.is_some() || was_interrupted(state) => {
                 "the last apply is unfinished; run `etcd-manager apply`".to_owned()
             }
-            Self::Drain => format!("{} holds the drain lock", state.drain.as_ref()?.holder()),
+            Self::Drain => format!(
+                "{} holds the drain lock; try again after its drain",
+                state.drain.as_ref()?.holder()
+            ),
             Self::StoppedNode => format!("an operator has stopped {}", state.stopped().first()?),
             Self::NoCluster | Self::AwaitsRestore | Self::SuspendedApply => return None,
         })

@@ -214,9 +214,14 @@ impl Attempts {
             Err(blocked) => match blocked.condition {
                 Condition::Drain if is_holder => None,
                 Condition::Request => Some("another request is in progress".to_owned()),
-                Condition::Drain | Condition::Recovery | Condition::Defragmenting => {
-                    Some(blocked.to_string())
+                Condition::Drain => {
+                    let state = self.cluster.control.state();
+                    state
+                        .drain
+                        .as_ref()
+                        .map(|held| format!("{} holds the drain lock", held.holder()))
                 }
+                Condition::Recovery | Condition::Defragmenting => Some(blocked.to_string()),
                 _ => return Some(Turn::Refused(blocked.to_string())),
             },
         };
