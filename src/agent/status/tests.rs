@@ -27,7 +27,7 @@ fn member(name: &str) -> MemberReport {
         quota_bytes: Some(2 << 30),
         quota_full_s: None,
         uncompacted: None,
-        compact_revision: None,
+        compact_revision: Some(0),
         fsync_ms: Some(2),
         version: Some("3.5.1".to_owned()),
         program: Some("etcd".to_owned()),

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::{APPLY, site::Site};
 use crate::{
-    harness::{hosts::OPERATOR, mount::SmallDisk, wait},
+    harness::{hosts::OPERATOR, mount::SmallDisk, oracle, wait},
     multi_host::SOON,
 };
 
@@ -97,7 +97,9 @@ fn soak_only_operators_get_the_usage_of_encrypted_backups() -> Result<()> {
     let run = |code, script: &str| site.expect(code, OPERATOR, script);
     run(0, &format!("etcd-manager init prod 10.0.34.15 --auth --backup-to {NAS} && {NO_BALLAST}"))?;
     site.join(0, 15)?;
-    run(0, &format!("{APPLY} && etcd-manager ctl put /hidden/a 1 && etcd-manager backup create"))?;
+    let programs = oracle::manager().with_file_name("");
+    let put = format!("PATH=$PATH:{} etcd-manager ctl put /hidden/a 1", programs.display());
+    run(0, &format!("{APPLY} && {put} && etcd-manager backup create"))?;
     for machine in [OPERATOR, 15] {
         let usage =
             site.expect(0, machine, "cd /var/lib && etcd-manager backup usage --prefix /hidden")?;
