@@ -58,7 +58,7 @@ Usage:
     Choose N above the old cluster's index.
   --store-format-of DIR
     Use the store format of the member in data directory DIR, so that the same builds can read the result.
-    The latest format is used by default, and if DIR has no readable store.
+    By default, or if DIR has no readable store, the format is that of SOURCE if it has one, and otherwise the latest.
   --import-cache FILE
     Share one import between restores of the same backup on this machine, which may run concurrently. The first one writes
     FILE, which is as large as the store, and the others copy it. Delete FILE afterwards. The flag has no effect if FILE

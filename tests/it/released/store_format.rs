@@ -104,11 +104,14 @@ async fn soak_a_member_that_joins_during_an_upgrade_can_be_rolled_back() -> Resu
 }
 
 #[tokio::test]
-async fn a_restore_can_keep_the_format_of_the_member_that_it_replaces() -> Result<()> {
+async fn soak_a_restore_can_keep_the_format_of_the_member_that_it_replaces() -> Result<()> {
     let mut cluster = released_member().await?;
     let node = &mut cluster.nodes[0];
     node.stop()?;
-    for (like, expected) in [(node.data_dir(), Format::V1), (node.root().join("lost"), Format::V2)]
+    let mut new = Cluster::start(Kind::Ours, 1, &[]).await?;
+    new.nodes[0].kill();
+    for (like, expected) in
+        [(new.nodes[0].data_dir(), Format::V2), (node.root().join("lost"), Format::V1)]
     {
         let dir = node.root().join(format!("restored-{expected}"));
         let mut arguments = restore::flags(node, &dir);
