@@ -146,6 +146,27 @@ fn soak_a_stock_host_that_never_returns_holds_the_lock_until_it_is_removed() -> 
 }
 
 #[test]
+fn soak_the_member_of_a_lost_drained_host_moves_to_a_new_host() -> Result<()> {
+    let mut hosts = Hosts::new(Profile { spare: 1, ..Profile::with("") })?;
+    put(&hosts, 15, 0..KEYS)?;
+    expect(&hosts, 17, "drain --until-reboot", 0)?;
+    hosts.erase(17)?;
+    hosts.leader()?;
+    hosts.succeed(&[
+        "member",
+        "move",
+        "n3",
+        "--host",
+        &hosts.host(18),
+        "--yes",
+        "--timeout",
+        "90s",
+    ])?;
+    await_undrained(&hosts)?;
+    check_kept(&hosts, 18, KEYS).map(drop)
+}
+
+#[test]
 fn soak_a_drained_host_that_is_reinstalled_rejoins() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(""))?;
     put(&hosts, 15, 0..KEYS)?;
