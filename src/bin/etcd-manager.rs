@@ -18,7 +18,7 @@ fn main() -> ExitCode {
         clock: Arc::new(SystemClock),
         variables: std::env::vars_os().collect::<bucket::Variables>(),
     };
-    ExitCode::from(cli::run(std::env::args_os(), &environment))
+    ExitCode::from(cli::run(&std::env::args_os().collect::<Vec<_>>(), &environment))
 }
 
 /// Returns the path of this program. After an upgrade, Linux reports `PATH (deleted)` and the new

@@ -24,20 +24,20 @@ use crate::{
 };
 
 /// Runs one command; returns its exit code (docs/reference/exit-codes.md).
-pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environment) -> u8 {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+// Not generic: the whole manager would then be compiled in the calling crate, at its optimisation level.
+pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
     if arguments.get(1).is_some_and(|first| first == "shim") {
-        return run_shim(&arguments, environment);
+        return run_shim(arguments, environment);
     }
     if arguments.len() == 2 && arguments[1] == "probe" {
         return crate::commands::probe::run(environment);
     }
-    let matches = command().try_get_matches_from(&arguments);
+    let matches = command().try_get_matches_from(arguments);
     let parse = |matches| Ok((Arguments::from_arg_matches(&matches)?, matches));
     let (parsed, matches) = match matches.and_then(parse) {
         Ok(parsed) => parsed,
         Err(error) => {
-            if let Some(output) = PluginOutput::of_usage_error(&arguments, &error) {
+            if let Some(output) = PluginOutput::of_usage_error(arguments, &error) {
                 return print_plugin_output(&output);
             }
             drop(error.print());
