@@ -162,14 +162,20 @@ impl Target {
         let mut interrupts = signal(SignalKind::interrupt())?;
         loop {
             request.timeout_ms = base::millis(limit.saturating_sub(started.elapsed())).max(1);
-            let sent =
-                async { send(&mut self.connect(environment, ui).await?, request.clone()).await };
+            let sent = async {
+                let mut agent = self.connect(environment, ui).await?;
+                let lines = send(&mut agent, request.clone()).await;
+                lines.map(|lines| (agent, lines))
+            };
             let lines = tokio::select! {
                 lines = sent => lines,
                 _ = interrupts.recv() => return Err(Failure::failed(INTERRUPTED)),
             };
             let result = match lines {
-                Ok(lines) => ui.follow_with_message(INTERRUPTED, lines, self.output).await,
+                // Dropping the client would close its TLS connection.
+                Ok((_agent, lines)) => {
+                    ui.follow_with_message(INTERRUPTED, lines, self.output).await
+                }
                 Err(failure) => Err(failure),
             };
             let has_time = started.elapsed() + RETRY_PAUSE < limit;

@@ -40,13 +40,21 @@ impl Host {
         }
     }
 
-    /// The kernel's boot ID, or `None` if it cannot be read.
+    /// Identifies this boot, or is `None` if `/proc` cannot be read. It includes the start time of
+    /// init, because a container can reboot without a change of the kernel's boot ID.
     pub fn boot_id(&self) -> Option<String> {
         #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return Some(machine.boot_id());
         }
-        Some(ProcessId::of(i32::try_from(std::process::id()).ok()?).ok()?.boot)
+        match ProcessId::of(1).map_err(|error| error.kind()) {
+            Ok(init) => Some(format!("{}/{}", init.boot, init.start_ticks)),
+            // `hidepid` hides init from an unprivileged agent.
+            Err(std::io::ErrorKind::NotFound | std::io::ErrorKind::PermissionDenied) => {
+                Some(ProcessId::of(i32::try_from(std::process::id()).ok()?).ok()?.boot)
+            }
+            Err(_) => None,
+        }
     }
 
     /// A random UUID for a new cluster.

@@ -98,6 +98,8 @@ fn reboot_under_load(server: Kind) -> Result<()> {
     let load = hosts.load();
     reboot_all(&mut hosts, &[])?;
     let after = await_undrained(&hosts)?;
+    // Unlike the hosts' own commands, this one reaches the agents over TLS.
+    hosts.succeed(&["undrain", &hosts.host(15), "--timeout", "30s"])?;
     note(&format!("longest gap between writes: {:?}", load.longest_gap()));
     ensure_safety_eq!(member_ids(&after), member_ids(&before));
     load.check().map(drop)
@@ -222,7 +224,7 @@ fn soak_only_a_reboot_ends_the_drain_and_it_needs_no_agent_quorum_r14() -> Resul
 fn soak_a_plain_drain_outlasts_a_reboot_and_holds_back_restarts() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(AUTOMATIC))?;
     let pids = [hosts.node_pid(15)?, hosts.node_pid(16)?];
-    hosts.succeed(&["drain", &hosts.host(17)])?;
+    hosts.succeed(&["drain", &hosts.host(17), "--timeout", "60s"])?;
     reboot(&mut hosts, 17)?;
     hosts.leader()?;
     expect(&hosts, 15, "defrag", 5)?;
