@@ -28,11 +28,17 @@ async function main() {
     screenshot: (_selector, path) => page.screenshot({ path, fullPage: true }).then(() => null),
     resize: (_selector, width) =>
       page.setViewportSize({ width: Number(width), height: 900 }).then(() => null),
+    // Finds and measures in one step, because the page keeps replacing elements.
     edges: (selector) =>
       page
-        .locator(selector)
-        .filter({ visible: true })
-        .evaluateAll((all) => all.map((it) => it.getBoundingClientRect()).map((it) => [it.left, it.right])),
+        .locator("body")
+        .evaluate(
+          (body, wanted) =>
+            [...body.querySelectorAll(wanted)]
+              .flatMap((it) => [...it.getClientRects()])
+              .map((it) => [it.left, it.right]),
+          selector,
+        ),
     faults: async () => faults,
   };
   for await (const line of createInterface({ input: process.stdin })) {

@@ -46,6 +46,7 @@
  * @property {number} number
  * @property {number} at_ms
  * @property {string} kind
+ * @property {string} host
  * @property {string} node
  * @property {string} what
  * @property {string} why

@@ -39,7 +39,7 @@ export function renderAnswers({ health, activity, loss }) {
       `panel answer ${level}`,
       element("h2", "", question),
       element("p", "verdict", element("span", "icon"), capitalise(label.toLowerCase())),
-      element("p", "muted", capitalise(text)),
+      element("p", "muted", prose(capitalise(text))),
     ),
   );
   fill(byId("answers"), ...cards);

@@ -43,6 +43,7 @@ export function renderEvents(all) {
       element(
         "span",
         "",
+        event.kind === "leader" && event.host && `${event.host}: `,
         event.node && !event.what.includes(event.node) && `${event.node}: `,
         event.what,
         ...[(event.result !== event.outcome && event.result) || event.why]
