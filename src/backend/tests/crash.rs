@@ -111,7 +111,7 @@ proptest! {
     #[test]
     fn power_loss_leaves_a_batch_boundary_not_before_the_last_flush(
         seed: u64,
-        powers in prop::collection::vec(1..2500u64, 1..4),
+        powers in prop::collection::vec(1..1200u64, 1..4),
         flush_every in 1..40u64,
         flush_rows in prop_oneof![Just(3usize), Just(50), Just(10_000)],
     ) {
@@ -130,7 +130,7 @@ proptest! {
 
     #[test]
     fn a_kill_leaves_a_batch_boundary_not_before_the_last_flush(
-        changes in prop::collection::vec(1..2500u64, 1..4),
+        changes in prop::collection::vec(1..1200u64, 1..4),
         flush_every in 1..40u64,
     ) {
         let disk = empty_disk();

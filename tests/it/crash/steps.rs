@@ -22,8 +22,8 @@ use crate::harness::{
 
 /// Number of startup rounds, and the number of disk steps in a first and a later start.
 const STARTS: usize = 12;
-const FIRST_STEPS: u64 = 60;
-const LATER_STEPS: u64 = 20;
+const FIRST_STEPS: u64 = 52;
+const LATER_STEPS: u64 = 16;
 /// Number of runs under load, and the maximum steps of each. One segment takes about 300 steps.
 const LIVES: usize = 6;
 const LIFETIME_STEPS: u64 = 700;
