@@ -53,8 +53,9 @@ impl Reconciler {
             && reason.starts_with("timed out")
         {
             let text = format!(
-                "{reason}; this resumes automatically after the drain of {}",
-                drain.holder()
+                "{reason}; this resumes automatically after the drain of {}. To end the drain, run `etcd-manager {}`",
+                drain.holder(),
+                drain.undrain()
             );
             return StepOutcome::Over(GoalOutcome::Postponed, text);
         }

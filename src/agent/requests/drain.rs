@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use control::{
     ControlError, ControlState, DRAIN_VERSION, Drain, DrainEntry, DrainPhase, Entry, Leadership,
 };
-use spec::{ClusterSpec, Lineage, closed_until, tls::bare};
+use spec::{ClusterSpec, Lineage, RecoveryMode, closed_until, tls::bare};
 use tokio::time::{Duration, Instant, sleep};
 use tonic::Status;
 use wire::agentpb::{DrainRequest, progress::Outcome};
@@ -17,6 +17,7 @@ use crate::{
     drain::{boot_id, decide, survey},
     escape::escape_controls,
     progress::{NO_SPEC, ProgressSender, ProgressStream, commit_failure, in_task},
+    quorum_loss::lost_alongside_a_quorum,
     requests::requester,
 };
 
@@ -270,6 +271,16 @@ impl Attempts {
             }
         }
         let survey = survey(&self.cluster, spec).await;
+        let may_be_repaired = spec.recovery.mode == RecoveryMode::Auto
+            || state.goal.is_some()
+            || state.deferred.is_some();
+        let lost = &lost_alongside_a_quorum(&survey.observation) & &target.nodes;
+        if let Some(node) = lost.first().filter(|_| !may_be_repaired) {
+            let text = format!(
+                "{node} has no usable data. Mount its disk, or run `etcd-manager apply` to replace it"
+            );
+            return Ok(Turn::Failed(text));
+        }
         Ok(match decide::check_returned(state, &target.nodes, &survey) {
             Err(obstacle) => Turn::Wait(obstacle.to_string()),
             Ok(()) if held.is_some() => Turn::Wait("releasing the drain lock".to_owned()),
