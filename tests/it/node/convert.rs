@@ -212,7 +212,7 @@ async fn a_database_that_would_outgrow_its_quota_is_not_converted() -> Result<()
     node.set_flag("--quota-backend-bytes", "16384");
     exits(5, &offline(node, "convert", &[QUOTA])?);
     exits(2, &offline(node, "convert", &["--quota-backend-bytes=lots"])?);
-    ensure!(refused_start(node)?.contains("exceeds the space quota"));
+    ensure!(refused_start(node)?.contains("quota-backend-bytes"));
     node.set_flag("--quota-backend-bytes", "80000000");
     start_as(&mut cluster, 0, Kind::Real35).await?;
     cluster.nodes[0].api()?.put("stock", "v").await?;
