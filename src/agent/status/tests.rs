@@ -239,7 +239,7 @@ fn a_drain_names_its_end_and_warns_after_an_hour() {
     let held = control::Drain { host: "10.0.34.15".to_owned(), ..control::Drain::default() };
     for (now_ms, warnings) in [(3_599_000, 0), (3_600_000, 1)] {
         let mut report = StatusReport { warnings: Vec::new(), advice: None, ..healthy() };
-        super::drain::add(&mut report, &held, now_ms);
+        drain::add(&mut report, &held, now_ms);
         assert_eq!(report.warnings.len(), warnings);
         assert!(shown(&report).contains("etcd-manager undrain 10.0.34.15"));
     }
