@@ -40,6 +40,10 @@ pub(super) async fn run(operator: &mut Operator) {
     if operator.setting == BAD_SETTING {
         operator.setting = GOOD_SETTING;
     }
+    let holder = holder_to_undrain(&world.lock());
+    if let Some(host) = holder {
+        command(operator, undrain(&host)).await;
+    }
     converge(operator).await;
     let is_released =
         operator.wait_until(OPERATION_MAX, |world| world.log.state().drain.is_none()).await;
@@ -66,11 +70,6 @@ pub(super) async fn converge(operator: &mut Operator) {
     let mut responses = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         responses.clear();
-        // A drain that was still waiting can take the lock after an earlier attempt.
-        let holder = holder_to_undrain(&operator.world.lock());
-        if let Some(host) = holder {
-            command(operator, undrain(&host)).await;
-        }
         let survivors = survivors_of_disaster(&operator.world.lock());
         if let Some(survivors) = survivors {
             let call =

@@ -34,6 +34,18 @@ pub(super) fn start_job(shared: &SharedWorld, index: usize, limit: Duration) {
     });
 }
 
+/// Starts a job that drains a host and leaves it drained.
+pub(super) fn start_drain(shared: &SharedWorld, host: &str) {
+    let request = DrainRequest { allow_interruption: true, ..drain_request(host) };
+    let response = send(shared, Call::Drain(request));
+    let (mut world, shared) = (shared.lock(), shared.clone());
+    world.patch_jobs += 1;
+    world.spawner.spawn(&CancellationToken::new(), async move {
+        drop(response.await);
+        shared.lock().patch_jobs -= 1;
+    });
+}
+
 async fn reboot(world: &SharedWorld, index: usize) {
     delay(world, 0..1000).await;
     world.lock().note(format_args!("host {} reboots", index + 1));

@@ -4,7 +4,7 @@ use control::recovery::Phase;
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use tokio::time::{Duration, Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use wire::agentpb::{DrainRequest, PauseRequest, RestartRequest, StartRequest, StopRequest};
+use wire::agentpb::{PauseRequest, RestartRequest, StartRequest, StopRequest};
 
 use super::{
     heal,
@@ -12,7 +12,7 @@ use super::{
     operator::{
         GOOD_SETTING, Operator, TIMEOUT_MS, drain_request, pause_request, recover_request, undrain,
     },
-    patching::{JOB_TIMEOUT, patch_all, start_job},
+    patching::{JOB_TIMEOUT, patch_all, start_drain, start_job},
     process::bring_up,
     world::{SharedWorld, TICK, World, delay},
 };
@@ -212,9 +212,7 @@ fn send(operator: &mut Operator, request: Request, index: usize) {
         Request::Resume => Call::Pause(PauseRequest { resume: true, ..pause_request() }),
         Request::Recover => Call::Recover(recover_request()),
         Request::Restore => operator.restore(),
-        Request::Drain => {
-            Call::Drain(DrainRequest { allow_interruption: true, ..drain_request(&host) })
-        }
+        Request::Drain => return start_drain(&operator.world, &host),
         Request::Undrain => undrain(&holder.unwrap_or(host)),
     }));
 }

@@ -54,7 +54,14 @@ fn schedules_are_safe_and_converge() {
         check(seed..seed + variable("SIM_COUNT").unwrap_or(1));
         return;
     }
-    let coverage = check(0..50);
+    let mut coverage = check(0..50);
+    // Any change to the agents changes the runs, so a rare situation may need further seeds.
+    for first in (50..250).step_by(10) {
+        if REQUIRED_COVERAGE.iter().all(|it| coverage.contains_key(it)) {
+            break;
+        }
+        coverage.extend(check(first..first + 10));
+    }
     for situation in REQUIRED_COVERAGE {
         assert!(coverage.contains_key(situation), "no schedule reached: {situation}");
     }
