@@ -101,6 +101,8 @@ fn restore() -> clap::Command {
         .arg(value("etcd-version", "VERSION", "The version of the new cluster: 3.5, 3.6 or 3.7"))
         .arg(directory("source-wal-dir", "The WAL directory of the stopped member, if it is not inside its data directory"))
         .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))
+        .arg(value("import-cache", "FILE", "Share one import between restores of the same backup on this machine"))
+        .arg(switch("unsafe-no-fsync", "Do not sync the store and the log; only for a test member"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
         .arg(switch("mark-compacted", "Mark all earlier revisions as compacted; needs --bump-revision"))
         .arg(switch("discard-v2-keys", "Leave out the keys, users and roles of API v2"))
