@@ -229,6 +229,11 @@ impl Reconciler {
             StepOutcome::Wait(reason) => {
                 if !std::mem::replace(&mut active.has_reported, true) {
                     active.progress.note(format!("waiting: {reason}")).await;
+                    if let Some(drain) = &self.cluster.control.state().drain {
+                        let hint =
+                            format!("to end the drain, run `etcd-manager {}`", drain.undrain());
+                        active.progress.note(hint).await;
+                    }
                 }
                 active.progress.waiting(reason);
                 self.active = Some(active);

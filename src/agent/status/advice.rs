@@ -196,14 +196,8 @@ fn to_replace<'a>(
 /// The advice if a host of the spec is unreachable. An operation in progress may be waiting for it.
 fn without_host(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     let (node, host) = situation.unreachable.as_ref()?;
-    let is_drained = report.drain.as_ref().is_some_and(|drain| drain.host == *host);
-    let command = if is_drained {
-        format!("undrain {}", base::shell::word(host))
-    } else {
-        "apply".to_owned()
-    };
     let text = format!(
-        "bring back {host} and its agent, and check that the other hosts can reach it. If it was reinstalled, join it again and run `etcd-manager {command}`"
+        "bring back {host} and its agent, and check that the other hosts can reach it. If it was reinstalled, join it again and run `etcd-manager apply`"
     );
     Some(Advice::manual(if report.quorum.tolerance < 0 || report.rebuilding.is_some() {
         text
