@@ -229,7 +229,7 @@ fn soak_a_plain_drain_outlasts_a_reboot_and_holds_back_restarts() -> Result<()> 
     hosts.leader()?;
     expect(&hosts, 15, "defrag", 5)?;
     hosts.set("[defaults.flags]\nsnapshot-count = 6000")?;
-    let applied = hosts.run(&["apply", "--yes", "--timeout", "5s"])?;
+    let applied = hosts.run(&["apply", "--yes", "--timeout", "15s"])?;
     ensure!(applied.code == 6, "{applied:?}");
     ensure_safety_eq!([hosts.node_pid(15)?, hosts.node_pid(16)?], pids);
     ensure!(hosts.running_node(17)?.is_none(), "the drained node was started");

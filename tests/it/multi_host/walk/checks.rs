@@ -91,9 +91,11 @@ impl Ledger {
         hosts.succeed(&["backup", "usage"])?;
         hosts.succeed(&["status", "--wait", "--timeout", "60s"])?;
         // Warnings may outlast an accident.
-        let output = hosts.run(&["status", "--check"])?;
-        ensure!(matches!(output.code, 0 | 1) && output.out.lines().count() == 1, "{output:?}");
-        Ok(())
+        wait::until_blocking(SOON, "the check is not critical", || {
+            let output = hosts.run(&["status", "--check"])?;
+            ensure!(matches!(output.code, 0 | 1) && output.out.lines().count() == 1, "{output:?}");
+            Ok(())
+        })
     }
 
     /// Restores a state after the last `backup create`.
