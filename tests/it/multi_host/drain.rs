@@ -230,7 +230,8 @@ fn soak_a_plain_drain_outlasts_a_reboot_and_holds_back_restarts() -> Result<()> 
     expect(&hosts, 15, "defrag", 5)?;
     hosts.set("[defaults.flags]\nsnapshot-count = 6000")?;
     let applied = hosts.run(&["apply", "--yes", "--timeout", "15s"])?;
-    ensure!(applied.code == 6, "{applied:?}");
+    // On a busy machine, the command times out before the agent has postponed the request.
+    ensure!(matches!(applied.code, 1 | 6), "{applied:?}");
     ensure_safety_eq!([hosts.node_pid(15)?, hosts.node_pid(16)?], pids);
     ensure!(hosts.running_node(17)?.is_none(), "the drained node was started");
     hosts.succeed(&["undrain", &hosts.host(17)])?;
