@@ -215,7 +215,7 @@ fn is_no_link(archive: &Path) -> Result<(), String> {
 
 fn refusal(what: &str, key: &str, host: &str) -> String {
     format!(
-        "{what} is not among the `{key}` that agent.toml on {host} allows; add it there and restart that agent"
+        "{what} is not among the `{key}` that agent.toml on {host} allows; add it under [allow] there (usually /etc/etcd-manager/agent.toml) and restart that agent. Other hosts may need the same change"
     )
 }
 

@@ -427,7 +427,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::HostAllow, "users", Kind::Words, "any user",
         "Users that nodes may run as. This applies to the spec's `user` or, without one, to the agent's user."),
     key(Table::HostAllow, "environment", Kind::Words, "any variable",
-        "Variables that a spec may set in addition to `GOGC`, `GOMAXPROCS`, `GOMEMLIMIT`, `GOTRACEBACK`, `LANG` and `RUST_BACKTRACE`; `[]` allows only these. Without this key, a spec may also set variables that load other code into the node (docs/reference/errors/E-SPEC-19.md)."),
+        "Variables that a spec may set in addition to `EM_STORE_FORMAT`, `GOGC`, `GOMAXPROCS`, `GOMEMLIMIT`, `GOTRACEBACK`, `LANG` and `RUST_BACKTRACE`; `[]` allows only these. Without this key, a spec may also set variables that load other code into the node (docs/reference/errors/E-SPEC-19.md)."),
     key(Table::HostAllow, "files", Kind::Paths, "any file",
         "Files, or directories of them, that a spec may configure a node to read: certificates, keys, revocation lists and token keys. The agent's own key is never allowed."),
 ];
