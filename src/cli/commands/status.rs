@@ -102,7 +102,9 @@ fn time_limit(text: &str) -> Result<Duration, &'static str> {
 /// Runs `status --check`.
 pub(crate) fn check(status: &Status, environment: &Environment) -> Result<PluginOutput, Failure> {
     let limit = status.timeout.unwrap_or(CHECK_TIMEOUT_DEFAULT);
-    let report = fetch::status_within(limit, status.file_for("--check")?, &status.agent_options)?;
+    let file = status.file_for("--check")?;
+    let poll = |limit| fetch::status_within(limit, file, &status.agent_options);
+    let report = wait::past_election(limit, &*environment.clock, poll)?;
     let report = report.ok_or_else(|| {
         let limit = humantime::format_duration(limit);
         Failure::failed(format!("no status within {limit}; check the agents, or raise --timeout"))

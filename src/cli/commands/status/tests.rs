@@ -130,3 +130,29 @@ fn a_wait_outlasts_absent_and_hung_agents_until_its_timeout() {
         assert_eq!(wait_for(vec![Err(Failure::new(code, "permanent"))]), (code, 0));
     }
 }
+
+#[test]
+fn a_check_outlasts_an_election_but_reports_a_lasting_loss_of_quorum() {
+    let check = |limit, elected_after, answers| {
+        let started = SystemClock.now();
+        let clock = TestClock(Mutex::new(started));
+        let seconds = || (clock.now() - started).as_secs();
+        let poll = |_| {
+            let mut report = report();
+            report.control_quorum_lost = seconds() < elected_after;
+            for host in &mut report.hosts[1..] {
+                host.answers = answers;
+            }
+            Ok(Some(report))
+        };
+        let last = wait::past_election(Duration::from_secs(limit), &clock, poll).unwrap().unwrap();
+        let output = PluginOutput::of(&last, NOW_MS);
+        assert!(output.line.matches("agents have no quorum").count() < 2, "{}", output.line);
+        (output.code, seconds())
+    };
+    assert_eq!(check(20, 0, true), (0, 0));
+    assert_eq!(check(20, 2, true), (0, 2));
+    assert_eq!(check(20, 99, true), (2, 5));
+    assert_eq!(check(3, 99, true), (2, 2));
+    assert_eq!(check(20, 99, false), (2, 0));
+}

@@ -39,6 +39,7 @@ impl Verdict {
         let mut problems: Vec<String> =
             answers::problems(report).into_iter().map(|it| it.text).collect();
         problems.retain(|it| !unsettled.contains(it));
+problems.retain(|it| critical.is_none_or(|fault| !it.starts_with(fault)));
         problems.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
         if problems.is_empty() && unsettled.is_empty() && !report.converged && report.goal.is_none()
         {
@@ -83,7 +84,7 @@ fn critical_fault(report: &StatusReport) -> Option<&'static str> {
 /// The reasons not to rely on members that are healthy at this moment.
 fn unsettled(report: &StatusReport) -> Vec<String> {
     let lagging = report.notes.iter().filter(|note| LAGGING.iter().any(|it| note.starts_with(it)));
-    lagging.chain(report.drain.iter().map(|drain| &drain.text)).cloned().collect()
+    report.drain.iter().map(|drain| &drain.text).chain(lagging).cloned().collect()
 }
 
 /// Joins the lines of a message, and removes its control characters.

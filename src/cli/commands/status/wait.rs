@@ -1,5 +1,5 @@
 //! `status --wait`: polls until the cluster is healthy. Each poll selects an agent again, so the wait
-//! outlasts agents that restart or have not started yet.
+//! outlasts agents that restart or have not started yet. `status --check` only waits for an election.
 
 use std::{path::Path, time::Duration};
 
@@ -18,6 +18,31 @@ const PAUSE: Duration = Duration::from_secs(1);
 const POLL_MAX: Duration = Duration::from_secs(20);
 /// The least time between progress lines.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
+/// Two of the agents' longest election timeouts.
+const ELECTION_MAX: Duration = Duration::from_secs(6);
+
+/// Polls again while the agent knows no leader although most agents answer. That is normal just
+/// after an agent's restart. Returns the last status that arrived within `limit`.
+pub(super) fn past_election(
+    limit: Duration,
+    clock: &dyn Clock,
+    mut poll: impl FnMut(Duration) -> Result<Option<StatusReport>, Failure>,
+) -> Result<Option<StatusReport>, Failure> {
+    let started = clock.now();
+    let elapsed = || clock.now().saturating_duration_since(started);
+    let Some(mut report) = poll(limit)? else { return Ok(None) };
+    let until = limit.min(elapsed() + ELECTION_MAX);
+    while report.agents_lack_quorum()
+        && report.hosts.iter().filter(|host| host.answers).count() > report.hosts.len() / 2
+        && elapsed() + PAUSE < until
+    {
+        clock.sleep(PAUSE);
+        if let Ok(Some(next)) = poll(limit.saturating_sub(elapsed())) {
+            report = next;
+        }
+    }
+    Ok(Some(report))
+}
 
 /// Blocks until `poll`, which takes a time limit, returns the status of a healthy cluster.
 pub(super) fn until_healthy(
