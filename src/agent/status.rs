@@ -44,6 +44,9 @@ pub struct StatusReport {
     pub cluster_id: Option<String>,
     /// The cluster's permanent identity; absent before its bootstrap is prepared.
     pub uuid: Option<String>,
+    /// The cluster generation. Older agents do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
     /// The bootstrap phase: `prepared`, `started` or `formed`.
     pub bootstrap: Option<String>,
     /// Whether the cluster serves no keys until a backup is restored into it.

@@ -164,6 +164,10 @@ impl<'a> Versions<'a> {
     }
 
     fn add(&mut self, pair: &KeyValue, is_deletion: bool, source: u8) -> Result<(), ReplayError> {
+        // A restore raises the revision with an empty row, which is not a key.
+        if pair.key.is_empty() {
+            return Ok(());
+        }
         self.count += 1;
         (self.progress)(self.count);
         self.sort_key.clear();

@@ -185,6 +185,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         cluster: String::new(),
         cluster_id: None,
         uuid: state.lineage().map(|lineage| lineage.uuid.to_string()),
+        epoch: state.lineage().map(|lineage| lineage.epoch.get()),
         bootstrap: state.lineage.as_ref().map(|record| serde_name(&record.phase)),
         awaits_restore: state.awaits_restore,
         spec_revision: state.spec_revision(),

@@ -125,3 +125,18 @@ fn a_damaged_delta_between_two_backups_is_a_gap() {
     assert_eq!(gaps, [RevisionGap { first: 6, last: 9 }]);
     assert_eq!(usage.store, model(&history, 1, 0));
 }
+
+#[test]
+fn the_empty_row_of_a_restore_is_not_a_key() {
+    let (keys, query) = ([Vec::new(), b"/a/b".to_vec()], query(b"", 2, 9));
+    assert_eq!(group(&keys, &query), group(&keys[1..], &query));
+}
+
+#[test]
+fn prefixes_can_be_ranked_by_old_revisions() {
+    let query = UsageQuery { order: UsageOrder::Old, ..query(b"", 1, 1) };
+    let mut tally = Tally::new(&query);
+    tally.add(b"/a/1", UsageCounts { bytes: 99, ..UsageCounts::default() });
+    tally.add(b"/b/1", UsageCounts { old_bytes: 1, ..UsageCounts::default() });
+    assert_eq!(tally.finish().prefixes[0].name, b"/b/");
+}

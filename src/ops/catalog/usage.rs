@@ -7,13 +7,13 @@ use std::{io, path::Path, time::Duration};
 
 use agent::StatusReport;
 use backup::{
-    Catalog, Certainty, KeyUsage, Moment, Packing, ReplayError, RevisionGap, Route, Scratch,
+    BackupId, Catalog, Certainty, KeyUsage, Moment, Packing, ReplayError, RevisionGap, Route, Scratch,
     UsagePeriod, UsageQuery,
 };
 use base::{ErrorChain, unix_ms};
 use disk::Open;
 use spec::ClusterSpec;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use wire::agentpb::RecordDeltasRequest;
 
@@ -36,6 +36,9 @@ use crate::{
 pub const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 /// The timeout of each call to the agent.
 const AGENT_MAX: Duration = Duration::from_secs(10);
+/// How long to wait for the first backup after a restore or recovery.
+const FIRST_BACKUP_MAX: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state to measure, and the prefixes to list.
 #[derive(Debug)]
@@ -54,7 +57,8 @@ pub async fn of_backups(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<UsageReport, Failure> {
-    let (spec, status) = Box::pin(ask_cluster(source)).await?;
+    let (spec, status) = Box::pin(ask_cluster(source, request, reporter)).await?;
+let status = status.filter(|_| request.id.is_none());
     let backups = Box::pin(list_cluster_backups(source, environment, reporter)).await?;
     let (catalog, now) = (&backups.catalog, environment.clock.wall());
     let selector = RestorePointSelector {
@@ -63,8 +67,14 @@ pub async fn of_backups(
     };
     let wanted =
         PointRequest { selector: &selector, needs_verified: false, time: TimeRule::Exact, now };
-    let members = status.as_ref().filter(|_| request.id.is_none()).and_then(Members::of);
+    let members = status.as_ref().and_then(Members::of);
     let (point, mut report) = choose_and_read(&backups, wanted, |point| {
+        if status.as_ref().is_some_and(|it| is_superseded(point.state, it)) {
+            return Err(Failure::failed(format!(
+                "cannot measure the key space: the cluster was restored or recovered after its last backup. Run `etcd-manager backup create` first, or measure the earlier data with --id {}",
+                point.manifest.id
+            )));
+        }
         let (until, revision) = (point.route(), point.state.revision);
         // The members' figures say nothing about a state that they have left behind.
         let current = members.as_ref().filter(|it| it.revision <= revision);
@@ -120,6 +130,8 @@ fn read(
 /// so that the listing includes the revision in it.
 async fn ask_cluster(
     source: &BackupSource,
+    request: &UsageRequest,
+    reporter: &mut dyn Reporter,
 ) -> Result<(Option<ClusterSpec>, Option<StatusReport>), Failure> {
     if source.from.is_some() {
         return Ok((spec::load(&source.spec_file).ok().map(|loaded| loaded.spec), None));
@@ -132,7 +144,17 @@ async fn ask_cluster(
     let Some(mut agent) = connect::find_agent(&spec, &source.agent_options).await else {
         return Ok((Some(spec), None));
     };
-    let status = timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
+    let mut status = timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
+    if request.id.is_none() && status.as_ref().is_some_and(awaits_backup) {
+        reporter.step("Waiting for the first backup since the restore or recovery".to_owned());
+        let started = Instant::now();
+        while status.as_ref().is_some_and(awaits_backup) && started.elapsed() < FIRST_BACKUP_MAX {
+            sleep(POLL_INTERVAL).await;
+            if let Ok(Ok(next)) = timeout(AGENT_MAX, connect::status(&mut agent)).await {
+                status = Some(next);
+            }
+        }
+    }
     if let Ok(Err(denied)) = timeout(AGENT_MAX, agent.record_deltas(RecordDeltasRequest {})).await
         && denied.code() == Code::PermissionDenied
     {
@@ -140,6 +162,16 @@ async fn ask_cluster(
         return Err(Failure::new(Failure::from(denied).code, text));
     }
     Ok((Some(spec), status))
+}
+
+/// Whether a restore or recovery has replaced the data since this state.
+fn is_superseded(state: BackupId, status: &StatusReport) -> bool {
+    status.epoch.is_some_and(|epoch| state.epoch < epoch)
+}
+
+fn awaits_backup(status: &StatusReport) -> bool {
+    let last = status.backup.as_ref().and_then(|it| it.id.as_ref()?.parse().ok());
+    last.is_some_and(|id| is_superseded(id, status))
 }
 
 /// The running cluster, according to the agents' last health check.

@@ -88,3 +88,17 @@ async fn soak_a_full_quota_of_etcd_node_is_explained() -> Result<()> {
 async fn soak_a_full_quota_of_stock_etcd_is_explained() -> Result<()> {
     a_full_quota_is_explained(Kind::Real35).await
 }
+
+#[tokio::test]
+async fn soak_usage_shows_the_restored_keys_right_after_a_restore() -> Result<()> {
+    let (managed, mut api) = start(Kind::Ours, 1, BACKUP)?;
+    put(&mut api, b"/app/blobs/1", b"v", 0).await?;
+    run(&managed, "backup create", 0)?;
+    delete_app(&mut api).await?;
+    run(&managed, "backup create", 0)?;
+    run(&managed, "restore --revision 2 --yes", 0)?;
+    let report = usage(&managed, "")?;
+    assert_eq!(report["total"]["keys"], 1, "{report:#}");
+    assert_eq!(report["largest_keys"][0]["name"], "/app/blobs/1");
+    Ok(())
+}
