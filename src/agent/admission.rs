@@ -136,8 +136,9 @@ impl Condition {
                 "the last apply is unfinished; run `etcd-manager apply`".to_owned()
             }
             Self::Drain => format!(
-                "{} holds the drain lock; try again after its drain",
-                state.drain.as_ref()?.holder()
+                "{} holds the drain lock; try again after its drain, which `etcd-manager {}` ends",
+                state.drain.as_ref()?.holder(),
+                state.drain.as_ref()?.undrain()
             ),
             Self::StoppedNode => format!("an operator has stopped {}", state.stopped().first()?),
             Self::NoCluster | Self::AwaitsRestore | Self::SuspendedApply => return None,

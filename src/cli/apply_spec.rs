@@ -154,8 +154,8 @@ pub(crate) async fn preview(
         }
     };
     ui.line(shown.trim_end());
-    for point in loaded.spec.weak_points() {
-        let note = format!("note: {}", point.text);
+    for note in loaded.spec.placement_notes() {
+        let note = format!("note: {note}");
         match setup.output {
             Output::Text => ui.line(&note),
             Output::Json => ui.error(&note),

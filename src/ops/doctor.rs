@@ -8,6 +8,7 @@ mod settings;
 pub mod survey;
 
 use agent::doctor::{Check, CheckStatus, ENROL, Finding, HostDiagnosis, cluster_findings};
+use control::DrainPhase;
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -69,7 +70,10 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
         examined.push((host, found));
         readings.push(clocks::Reading::of(host, answer.started_ms, answer.ended_ms, found));
     }
-    findings.extend(ports::evaluate(&examined, survey.is_applied));
+    let drain = survey.status.as_ref().ok().and_then(|status| status.drain.as_ref());
+    let drain = drain.filter(|it| matches!(it.phase, DrainPhase::Draining | DrainPhase::Drained));
+    let drained = drain.map(|it| it.nodes.as_slice()).unwrap_or_default();
+    findings.extend(ports::evaluate(&examined, survey.is_applied, drained));
     findings.extend(clocks::evaluate(&readings, survey.host_count()));
     findings.extend(survey.spec().and_then(|spec| round_trip::evaluate(spec, &examined)));
     findings.extend(of_cluster(survey));

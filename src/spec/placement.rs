@@ -14,6 +14,14 @@ use crate::{
 pub(crate) const LEADER: &str = "leader";
 
 impl LeaderPreference {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Avoid => "avoid",
+            Self::Any => "any",
+            Self::Prefer => "prefer",
+        }
+    }
+
     pub(crate) fn read(node: &Section, report: &mut Report<'_>) -> Self {
         let Some(given) = node.text(LEADER) else { return Self::Any };
         match given.value {
@@ -97,6 +105,43 @@ impl ClusterSpec {
         weak_points(&voters.collect::<Vec<_>>(), self.nodes.len())
     }
 
+    /// The weak points as sentences, and the likely typing errors that could hide one.
+    #[must_use]
+    pub fn placement_notes(&self) -> Vec<String> {
+        let mut notes: Vec<String> = self.weak_points().into_iter().map(|it| it.text).collect();
+        let zones: BTreeSet<&str> = self.nodes.iter().filter_map(|it| it.zone.as_deref()).collect();
+        for (at, zone) in zones.iter().enumerate() {
+            if let Some(other) =
+                zones.iter().skip(at + 1).find(|it| it.trim().eq_ignore_ascii_case(zone.trim()))
+            {
+                notes.push(format!(
+                    "{zone:?} and {other:?} count as different zones; check their spelling"
+                ));
+            }
+        }
+        for node in self.nodes.iter().filter(|it| it.zone.is_none() && !zones.is_empty()) {
+            notes.push(format!(
+                "{} has no `zone`, so it is assumed to survive the loss of any zone",
+                node.name
+            ));
+        }
+        notes
+    }
+
+    /// One line for each `zone` or `leader` key that differs from the `applied` spec.
+    #[must_use]
+    pub fn placement_changes(&self, applied: &Self) -> String {
+        let mut text = String::new();
+        for (old, new) in self.nodes.iter().filter_map(|it| Some((applied.node(&it.name)?, it))) {
+            let zones = [old, new].map(|it| it.zone.as_deref().unwrap_or("unset"));
+            let preferences = [old, new].map(|it| it.leader.name());
+            for (key, [from, to]) in [("zone", zones), (LEADER, preferences)] {
+                text.extend((from != to).then(|| format!("{}: {key} {from} -> {to}\n", new.name)));
+            }
+        }
+        text
+    }
+
     /// A member that has left the spec is avoided.
     #[must_use]
     pub fn leader_preference(&self, node: &str) -> LeaderPreference {
@@ -146,5 +191,28 @@ mod tests {
         assert_eq!(parse("avoid").unwrap().spec.nodes[0].leader, LeaderPreference::Avoid);
         assert_eq!(parse("any").unwrap().spec.entry_version, 17);
         assert!(parse("never").unwrap_err().to_string().contains("`prefer`, `any` or `avoid`"));
+    }
+
+    fn with_keys(keys: [&str; 3]) -> ClusterSpec {
+        let mut text = "[cluster]\nname = 'c'\n".to_owned();
+        text.extend(keys.iter().zip(1..).map(|(keys, n)| format!("[[node]]\nname = 'n{n}'\nhost = '127.0.0.{n}'\nclient-port = {n}2379\npeer-port = {n}2380\n{keys}\n")));
+        crate::parse("/c.toml".as_ref(), &text).unwrap().spec
+    }
+
+    #[test]
+    fn misspelt_and_forgotten_zones_are_noted() {
+        let notes = |second| with_keys(["zone = 'a'", second, "zone = 'c'"]).placement_notes();
+        assert!(notes("zone = 'A'")[0].contains("check their spelling"));
+        assert!(notes("")[0].starts_with("n2 has no `zone`"));
+        assert!(notes("zone = 'b'").is_empty() && with_keys([""; 3]).placement_notes().is_empty());
+    }
+
+    #[test]
+    fn changed_zones_and_preferences_are_listed() {
+        let edited = with_keys(["zone = 'a'", "", "leader = 'avoid'"]);
+        assert_eq!(
+            edited.placement_changes(&with_keys([""; 3])),
+            "n1: zone unset -> a\nn3: leader any -> avoid\n"
+        );
     }
 }

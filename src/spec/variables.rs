@@ -76,8 +76,15 @@ const OBEYED: &[Obeyed] = &[
 ];
 
 /// Variables that every host allows. Their values name no file or address.
-const HARMLESS: &[&str] =
-    &["EM_STORE_FORMAT", "GOGC", "GOMAXPROCS", "GOMEMLIMIT", "GOTRACEBACK", "LANG", "RUST_BACKTRACE"];
+const HARMLESS: &[&str] = &[
+    "EM_STORE_FORMAT",
+    "GOGC",
+    "GOMAXPROCS",
+    "GOMEMLIMIT",
+    "GOTRACEBACK",
+    "LANG",
+    "RUST_BACKTRACE",
+];
 
 /// The component that reads this variable, if it is a risky one.
 fn obeyed_by(name: &str) -> Option<&'static str> {

@@ -69,11 +69,12 @@ pub(super) async fn plan(
     let current = cluster.spec().ok().flatten();
     let is_new =
         |it: &ClusterSpec| *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() };
-    if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
+    if plan.is_converged() && current.as_deref().is_some_and(is_new) {
         text = "No node changes. The spec differs from the applied one, which `etcd-manager \
              spec` prints; `etcd-manager apply` replaces that with this one.\n"
             .to_owned();
     }
+    text.extend(current.map(|current| loaded.spec.placement_changes(&current)));
     let now = cluster.host.settings.clock.wall();
     if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now) {
         text = format!("{text}{waits}\n");

@@ -81,6 +81,9 @@ fn resolve(cluster: &AgentContext, spec: &ClusterSpec, name: &str) -> Result<Str
     if let Some(host) = hosts.iter().find(|host| bare(host).eq_ignore_ascii_case(bare(name))) {
         return Ok(if cluster.group.is_some() { host.clone() } else { String::new() });
     }
+    if let Some(node) = spec.node(name) {
+        return Err(Status::not_found(format!("{name} is a node; name its host, {}", node.host)));
+    }
     hosts.remove("");
     let hosts = Vec::from_iter(hosts).join(", ");
     Err(Status::not_found(format!("unknown host {name:?}; the hosts are {hosts}")))
@@ -267,7 +270,8 @@ impl Attempts {
             Some(held) => {
                 let entry = held.advance(Some(DrainPhase::Returning), "requested by an operator");
                 self.commit(entry).await?;
-                return Ok(Turn::Wait(format!("starting {}", names(held))));
+                let verb = if held.keeps_nodes_down() { "starting" } else { "checking" };
+                return Ok(Turn::Wait(format!("{verb} {}", names(held))));
             }
         }
         let survey = survey(&self.cluster, spec).await;
@@ -284,7 +288,8 @@ impl Attempts {
         Ok(match decide::check_returned(state, &target.nodes, &survey) {
             Err(obstacle) => Turn::Wait(obstacle.to_string()),
             Ok(()) if held.is_some() => Turn::Wait("releasing the drain lock".to_owned()),
-            Ok(()) => Turn::Done(returned(state, target)),
+            Ok(()) if self.has_started => Turn::Done(returned(state, target)),
+            Ok(()) => Turn::Done(unchanged(state, target)),
         })
     }
 
@@ -320,6 +325,14 @@ fn returned(state: &ControlState, target: &Drain) -> String {
     }
 }
 
+/// The result of `undrain` for a host without the lock. It is no error, because a reboot may have
+/// released the lock, and the next host may have taken it.
+fn unchanged(state: &ControlState, target: &Drain) -> String {
+    let other =
+        state.drain.as_ref().map(|it| format!(". The drain lock is held by {}", it.holder()));
+    format!("nothing to undrain: {}{}", returned(state, target), other.unwrap_or_default())
+}
+
 fn why_cancelled(state: &ControlState, drain: &Drain) -> String {
     let of_host = format!(" {}", drain.holder());
     let own =
@@ -327,4 +340,20 @@ fn why_cancelled(state: &ControlState, drain: &Drain) -> String {
     let cause = own.take_while(|it| !it.what.starts_with("drain")).last();
     let cause = cause.map(|event| format!(" ({})", event.why)).unwrap_or_default();
     format!("the drain was cancelled{cause}; see `etcd-manager events`")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undraining_the_wrong_host_names_the_holder() {
+        let of = |host: &str| Drain { host: host.to_owned(), ..Drain::default() };
+        let state = ControlState { drain: Some(of("h2")), ..ControlState::default() };
+        let text = unchanged(&state, &of("h3"));
+        assert!(
+            text.starts_with("nothing to undrain: h3") && text.ends_with("held by h2"),
+            "{text}"
+        );
+    }
 }

@@ -12,7 +12,9 @@ pub(super) fn report(drain: &Drain, now_ms: u64) -> DrainReport {
         DrainPhase::Draining => "is being drained",
         DrainPhase::Drained if drain.boot_id.is_some() => "is drained until it reboots",
         DrainPhase::Drained => "is drained",
-        DrainPhase::Suspended => "holds the drain lock, but its nodes were started again",
+        DrainPhase::Suspended => {
+            "holds the drain lock, but its nodes were started again because the cluster needed them; do not reboot it"
+        }
         DrainPhase::Returning => "holds the drain lock until its nodes are healthy",
     };
     let age = duration(now_ms.saturating_sub(drain.since_ms) / 1000);
@@ -44,7 +46,28 @@ pub(super) fn add(report: &mut StatusReport, drain: &Drain, now_ms: u64) {
     }
     let is_reachable = report.hosts.iter().all(|it| it.host != drain.host || it.answers);
     if is_reachable && report.advice.is_none() && drain.phase != DrainPhase::Returning {
-        let text = format!("when the work on {holder} is finished, end its drain");
+        let text = if drain.phase == DrainPhase::Suspended {
+            format!(
+                "run `drain` again before you reboot {holder} or continue the work on it. If the work is finished, end its drain"
+            )
+        } else {
+            format!("when the work on {holder} is finished, end its drain")
+        };
         report.advice = Some(Advice::run(text, &drain.undrain()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspended_drain_warns_against_a_reboot() {
+        let drain =
+            Drain { host: "h".to_owned(), phase: DrainPhase::Suspended, ..Drain::default() };
+        assert!(report(&drain, 0).text.contains("do not reboot it"));
+        let mut status = StatusReport { advice: None, ..crate::status::tests::report() };
+        add(&mut status, &drain, 0);
+        assert!(status.advice.unwrap().text.starts_with("run `drain` again"));
     }
 }

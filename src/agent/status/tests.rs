@@ -102,7 +102,7 @@ pub(crate) fn report() -> StatusReport {
         comparison: Some(ComparisonReport::default()),
         divergent: Vec::new(),
         control_quorum_lost: false,
-epoch: None,
+        epoch: None,
         removed: false,
         unmanaged: Vec::new(),
         client_certificates: Vec::new(),

@@ -149,8 +149,8 @@ impl<'a> Tally<'a> {
     fn close(&mut self, group: Group) {
         let rank = match self.query.order {
             UsageOrder::Size => (group.counts.bytes + group.counts.old_bytes).into(),
-UsageOrder::Old => group.counts.old_bytes.into(),
-UsageOrder::Keys => group.counts.keys.into(),
+            UsageOrder::Old => group.counts.old_bytes.into(),
+            UsageOrder::Keys => group.counts.keys.into(),
             UsageOrder::Growth => group.counts.growth_bytes.into(),
             UsageOrder::Writes => group.counts.writes.into(),
         };

@@ -32,8 +32,8 @@ pub(crate) fn run(
     let nodes = loaded.spec.nodes.len();
     let noun = if nodes == 1 { "node" } else { "nodes" };
     ui.line(&format!("{}: cluster {:?}, {nodes} {noun}", file.display(), loaded.spec.name));
-    for point in loaded.spec.weak_points() {
-        ui.line(&format!("note: {}", point.text));
+    for note in loaded.spec.placement_notes() {
+        ui.line(&format!("note: {note}"));
     }
     Ok(Outcome::Done)
 }

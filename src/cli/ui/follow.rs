@@ -45,8 +45,9 @@ pub(super) async fn print_progress(
     // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut held: Option<Progress> = None;
+    let (started, mut timeline) = (tokio::time::Instant::now(), Timeline::default());
     loop {
-        let next = tokio::select! {
+        let mut next = tokio::select! {
             next = lines.message() => next,
             () = tokio::time::sleep(HOLD), if held.is_some() => {
                 if let Some(step) = held.take() {
@@ -64,6 +65,10 @@ pub(super) async fn print_progress(
                 return Ok(Outcome::Verdict(Verdict::Held));
             }
         };
+        if let Ok(Some(progress)) = &mut next {
+            progress.elapsed_ms =
+                timeline.stamp(progress.elapsed_ms, base::millis(started.elapsed()));
+        }
         if let Some(mut step) = held.take() {
             if let Ok(Some(last)) = &next
                 && last.kind() == Kind::End
@@ -88,6 +93,23 @@ pub(super) async fn print_progress(
             Ok(None) => return Err(lost("connection closed")),
             Err(status) => return Err(lost(status.message())),
         }
+    }
+}
+
+/// Keeps the times in order when a new leader agent takes over a request and counts from zero.
+#[derive(Default)]
+struct Timeline {
+    offset_ms: u64,
+    last_ms: u64,
+}
+
+impl Timeline {
+    fn stamp(&mut self, reported_ms: u64, local_ms: u64) -> u64 {
+        if reported_ms.saturating_add(self.offset_ms) < self.last_ms {
+            self.offset_ms = local_ms.max(self.last_ms) - reported_ms;
+        }
+        self.last_ms = reported_ms.saturating_add(self.offset_ms);
+        self.last_ms
     }
 }
 
@@ -182,5 +204,20 @@ fn kind_name(kind: Kind) -> &'static str {
         Kind::Waiting => "waiting",
         Kind::StepDone => "step-done",
         Kind::End => "end",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_continue_after_a_change_of_the_leader_agent() {
+        let mut timeline = Timeline::default();
+        let times = [(700, 690), (100, 3000), (600, 3510)];
+        assert_eq!(
+            times.map(|(reported, local)| timeline.stamp(reported, local)),
+            [700, 3000, 3500]
+        );
     }
 }

@@ -7,8 +7,8 @@ use std::{io, path::Path, time::Duration};
 
 use agent::StatusReport;
 use backup::{
-    BackupId, Catalog, Certainty, KeyUsage, Moment, Packing, ReplayError, RevisionGap, Route, Scratch,
-    UsagePeriod, UsageQuery,
+    BackupId, Catalog, Certainty, KeyUsage, Moment, Packing, ReplayError, RevisionGap, Route,
+    Scratch, UsagePeriod, UsageQuery,
 };
 use base::{ErrorChain, unix_ms};
 use disk::Open;
@@ -58,7 +58,7 @@ pub async fn of_backups(
     reporter: &mut dyn Reporter,
 ) -> Result<UsageReport, Failure> {
     let (spec, status) = Box::pin(ask_cluster(source, request, reporter)).await?;
-let status = status.filter(|_| request.id.is_none());
+    let status = status.filter(|_| request.id.is_none());
     let backups = Box::pin(list_cluster_backups(source, environment, reporter)).await?;
     let (catalog, now) = (&backups.catalog, environment.clock.wall());
     let selector = RestorePointSelector {
@@ -144,7 +144,8 @@ async fn ask_cluster(
     let Some(mut agent) = connect::find_agent(&spec, &source.agent_options).await else {
         return Ok((Some(spec), None));
     };
-    let mut status = timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
+    let mut status =
+        timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
     if request.id.is_none() && status.as_ref().is_some_and(awaits_backup) {
         reporter.step("Waiting for the first backup since the restore or recovery".to_owned());
         let started = Instant::now();

@@ -13,12 +13,18 @@ enum Symptom<'a> {
     Closed,
     /// Like `Closed`, for a node that was never started.
     Unused,
+    /// Like `Closed`, for a node that a drain keeps stopped.
+    Drained,
     /// Something listens on the port of a node that was never started.
     Taken,
 }
 
-/// `is_applied`: whether the nodes are expected to listen.
-pub(super) fn evaluate(hosts: &[(&str, &HostDiagnosis)], is_applied: bool) -> Vec<Finding> {
+/// `is_applied`: whether the nodes are expected to listen, except for the `drained` ones.
+pub(super) fn evaluate(
+    hosts: &[(&str, &HostDiagnosis)],
+    is_applied: bool,
+    drained: &[String],
+) -> Vec<Finding> {
     let mut attempts: BTreeMap<&Endpoint, Vec<(&str, &Connection)>> = BTreeMap::new();
     for (host, diagnosis) in hosts {
         for probe in &diagnosis.probes {
@@ -35,7 +41,10 @@ pub(super) fn evaluate(hosts: &[(&str, &HostDiagnosis)], is_applied: bool) -> Ve
             _ => None,
         });
         let owner = endpoint.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
+        let is_drained = endpoint.node.as_ref().is_some_and(|node| drained.contains(node));
         for symptom in symptoms {
+            let symptom =
+                if is_drained && symptom == Symptom::Closed { Symptom::Drained } else { symptom };
             let group = groups.entry((&endpoint.host, symptom)).or_default();
             group.0.push(format!("{} ({owner}{})", endpoint.address, endpoint.purpose));
             group.1 = reason.unwrap_or("connection refused");
@@ -92,6 +101,11 @@ fn finding(symptom: &Symptom<'_>, ports: &str, reason: &str) -> Finding {
             format!("nothing listens on {ports} yet, so a rejecting firewall cannot be ruled out"),
             "run `doctor` again after `etcd-manager apply`",
         ),
+        Symptom::Drained => Finding::not_checked(
+            Check::Ports,
+            format!("nothing listens on {ports}, because the host is drained"),
+            "run `doctor` again after the drain",
+        ),
         Symptom::Taken => Finding::problem(
             Check::Ports,
             format!("a process that the agents do not manage listens on {ports}"),
@@ -120,5 +134,19 @@ mod tests {
         ] {
             assert_eq!(symptoms(&[("a", a), ("b", b)], is_expected), expected);
         }
+    }
+
+    #[test]
+    fn a_drained_node_is_not_expected_to_listen() {
+        let endpoint =
+            serde_json::json!({ "host": "h", "node": "n2", "purpose": "peer", "address": "h:1" });
+        let probes = serde_json::json!([{ "endpoint": endpoint, "connection": "refused" }]);
+        let host = HostDiagnosis {
+            probes: serde_json::from_value(probes).unwrap(),
+            ..HostDiagnosis::default()
+        };
+        let text =
+            |drained: &str| evaluate(&[("h", &host)], true, &[drained.to_owned()]).remove(0).text;
+        assert!(text("n2").ends_with("is drained") && text("n1").ends_with("are refused"));
     }
 }

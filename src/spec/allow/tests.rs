@@ -97,9 +97,13 @@ fn variables_are_harmless_or_named_where_the_host_has_a_list() {
         };
         host.check(set).is_ok()
     };
-    for (name, allowed) in
-        [("GOGC", true), ("EM_STORE_FORMAT", true), ("PATH", true), ("HTTP_PROXY", false), ("LD_PRELOAD", false)]
-    {
+    for (name, allowed) in [
+        ("GOGC", true),
+        ("EM_STORE_FORMAT", true),
+        ("PATH", true),
+        ("HTTP_PROXY", false),
+        ("LD_PRELOAD", false),
+    ] {
         assert_eq!(check(&host, name), allowed, "{name}");
     }
     host.allow.environment = None;

@@ -76,8 +76,8 @@ pub(super) async fn run(
         limit: arguments.limit.into(),
         order: match arguments.sort {
             Sort::Size => UsageOrder::Size,
-Sort::Old => UsageOrder::Old,
-Sort::Keys => UsageOrder::Keys,
+            Sort::Old => UsageOrder::Old,
+            Sort::Keys => UsageOrder::Keys,
             Sort::Growth => UsageOrder::Growth,
             Sort::Writes => UsageOrder::Writes,
         },
@@ -122,7 +122,11 @@ fn heading(report: &UsageReport) -> String {
 fn space(report: &UsageReport) -> String {
     let free = report.database.as_ref().and_then(|it| it.free_bytes);
     let mut parts = vec![
-        ("Current data", Some(report.current_bytes), "etcd-manager ctl del KEY, then defrag --compact"),
+        (
+            "Current data",
+            Some(report.current_bytes),
+            "etcd-manager ctl del KEY, then defrag --compact",
+        ),
         ("Old revisions", Some(report.old_bytes), "etcd-manager defrag --compact"),
     ];
     if free.is_none() && report.other_bytes.is_some() {

@@ -39,7 +39,7 @@ impl Verdict {
         let mut problems: Vec<String> =
             answers::problems(report).into_iter().map(|it| it.text).collect();
         problems.retain(|it| !unsettled.contains(it));
-problems.retain(|it| critical.is_none_or(|fault| !it.starts_with(fault)));
+        problems.retain(|it| critical.is_none_or(|fault| !it.starts_with(fault)));
         problems.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
         if problems.is_empty() && unsettled.is_empty() && !report.converged && report.goal.is_none()
         {
