@@ -274,3 +274,24 @@ fn soak_a_drain_is_refused_until_the_last_agent_is_upgraded() -> Result<()> {
     expect(&hosts, 15, "drain --timeout 30s", 0)?;
     expect(&hosts, 15, "undrain --timeout 60s", 0).map(drop)
 }
+
+#[test]
+fn soak_upgraded_agents_accept_the_store_format_and_restart_without_an_alert() -> Result<()> {
+    let build = Build::Released(Release::Latest);
+    let mut hosts = Hosts::before_apply(Profile { build, ..Profile::with("") })?;
+    hosts.apply()?;
+    hosts.exchange(15, Build::This)?;
+    hosts.exchange(16, Build::This)?;
+    hosts.leader()?;
+    hosts.set("[defaults.environment]\nEM_STORE_FORMAT = \"1\"")?;
+    let refused = hosts.run(&["apply", "--yes", "--timeout", "30s"])?;
+    show("apply", &refused);
+    ensure!(refused.code == 5 && refused.err.contains(&hosts.host(17)), "{refused:?}");
+    hosts.exchange(17, Build::This)?;
+    let checked = hosts.run_at(17, &["status", "--check"])?;
+    ensure!(checked.code < 2, "{checked:?}");
+    wait::until_blocking(SOON, "the variable is applied", || hosts.succeed(&["apply", "--yes"]))?;
+    let status = hosts.await_converged(15)?;
+    assert_eq!(hosts.variable(&status, "n3", "EM_STORE_FORMAT")?, "1");
+    Ok(())
+}
