@@ -151,7 +151,7 @@ impl Attempts {
         let (state, host) = (self.cluster.control.state(), &self.request.host);
         let members = state.formed_lineage().into_iter().flat_map(Lineage::members);
         let nodes = members.filter(|node| self.cluster.host.host_of(node, Some(&spec)) == *host);
-        let drain = Drain {
+        let mut drain = Drain {
             host: host.clone(),
             nodes: nodes.map(str::to_owned).collect(),
             reason: self.request.reason.clone(),
@@ -159,6 +159,9 @@ impl Attempts {
             ..Drain::default()
         };
         if self.request.undrain {
+            // A node that is being replaced is no member for a while.
+            let own = spec.nodes.iter().filter(|node| host.is_empty() || node.host == *host);
+            drain.nodes.extend(own.map(|node| node.name.clone()));
             return self.undrain(&state, &spec, &drain).await;
         }
         self.cluster.control.all_understand(DRAIN_VERSION).await?;
