@@ -179,7 +179,7 @@ fn agent_notes(answer: &HostAnswer) -> impl Iterator<Item = String> {
 }
 
 fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
-    let skip = state.journal.len().saturating_sub(JOURNAL_SHOWN);
+    let journal = state.journal.iter().skip(state.journal.len().saturating_sub(JOURNAL_SHOWN));
     StatusReport {
         schema: STATUS_SCHEMA,
         cluster: String::new(),
@@ -239,10 +239,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         unmanaged: Vec::new(),
         client_certificates: Vec::new(),
         advice: None,
-        journal: state
-            .journal
-            .iter()
-            .skip(skip)
+        journal: journal
             .map(|line| JournalReport {
                 at_ms: line.at_ms,
                 node: line.node.clone(),
