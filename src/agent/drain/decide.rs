@@ -107,6 +107,13 @@ pub(crate) fn why_needed(
         matches!(it.process, Fact::Known(Process::Running(_))) && !it.runs_without_data()
     };
     let (stopped, lost) = (state.stopped(), lost_alongside_a_quorum(observation));
+    // A voter that hangs or is cut off still has a running process.
+    if observation.members.known().is_none()
+        && !drain.interrupts
+        && voters(state).iter().all(|node| state.is_drained(node) || !stopped.contains(node))
+    {
+        return Some("the other voters have no quorum".to_owned());
+    }
     let is_applying =
         matches!(state.goal.as_ref().or(state.deferred.as_ref()), Some(Goal::Converge(_)));
     voters(state).iter().filter(|node| !stopped.contains(*node)).find_map(|node| {
@@ -135,6 +142,9 @@ pub(crate) fn delays(drain: &Drain, goal: &Goal, plan: &Plan, observation: &Obse
     match actions.find(|action| !matches!(action, Action::MoveLeader { .. })) {
         None | Some(Action::Archive { .. }) => false,
         Some(Action::RemoveMember { node, .. }) => !drain.nodes.contains(node) && serves(node),
+        // This step would keep the reconcile loop from starting the drained nodes.
+        Some(Action::AwaitHealthy { .. }) => drain.keeps_nodes_down(),
+        Some(action) if !may_be_repair(drain, goal, action, observation) => true,
         Some(action) => {
             let is_down = |node: &str| drain.keeps_nodes_down() && drain.nodes.contains(node);
             action.is_disruptive(observation)
@@ -142,6 +152,21 @@ pub(crate) fn delays(drain: &Drain, goal: &Goal, plan: &Plan, observation: &Obse
                 || action.converted().iter().any(|node| is_down(node))
         }
     }
+}
+
+/// Without a quorum every member is unhealthy, so that alone does not make its restart a repair.
+fn may_be_repair(drain: &Drain, goal: &Goal, action: &Action, observation: &Observation) -> bool {
+    let may_run = |node: &str| {
+        observation.node(node).is_some_and(|it| it.process.known().is_none_or(Process::is_alive))
+    };
+    if action.converted().iter().any(|node| may_run(node)) {
+        return false;
+    }
+    if observation.members.known().is_some() || matches!(action, Action::StartNode { .. }) {
+        return true;
+    }
+    let is_running = action.subject().is_some_and(|(_, node)| may_run(node));
+    !drain.keeps_nodes_down() && (!is_running || matches!(goal, Goal::Restart { .. }))
 }
 
 #[cfg(test)]

@@ -149,7 +149,17 @@ impl Reconciler {
         }
         let mut nodes = &drain.nodes - &state.stopped();
         nodes.retain(|node| !self.restarts.must_wait(node, Instant::now()));
-        let plan = self.plan_for(&Goal::Start { nodes }, spec, &survey.observation);
+        let mut observation = survey.observation;
+        // These nodes start their previous program, so the pending one requires no conversion yet.
+        for node in &mut observation.nodes {
+            if state.keeps_settings() && state.keeps_program(&node.name) {
+                node.compatibility = None;
+                if let Some(version) = &node.last_version {
+                    node.program = Fact::Known(version.clone());
+                }
+            }
+        }
+        let plan = self.plan_for(&Goal::Start { nodes }, spec, &observation);
         let first = plan.steps.first().filter(|_| !plan.has(NoteKind::Refused));
         let Some(action @ Action::StartNode { node }) = first.map(|step| &step.action) else {
             return Ok(None);

@@ -189,11 +189,7 @@ impl Attempts {
                 self.has_started = true;
                 return Ok(Turn::Wait(format!("stopping {}", names(held))));
             }
-            Some(held) if held.boot_id == drain.boot_id || self.request.dry_run => {
-                return Ok(Turn::Done(drained(held)));
-            }
-            // Only `--until-reboot` differs.
-            Some(held) => drain = Drain { boot_id: drain.boot_id, ..held.clone() },
+            Some(held) => return self.confirm(state, spec, held, drain).await,
             None => {
                 if let Some(turn) = self.obstacle(&drain, spec, held.is_some()) {
                     return Ok(turn);
@@ -208,10 +204,38 @@ impl Attempts {
             return Ok(Turn::Done(text));
         }
         let waiting = format!("stopping {}", names(&drain));
-        let drain = Drain { phase: DrainPhase::Draining, ..drain };
         let checked_at = (state.goal_number, state.task_number);
         self.commit(DrainEntry::Lock { drain, checked_at }).await?;
         Ok(Turn::Wait(waiting))
+    }
+
+    /// Answers for a host whose nodes have stopped, and records a new reason or `--until-reboot`.
+    async fn confirm(
+        &mut self,
+        state: &ControlState,
+        spec: &ClusterSpec,
+        held: &Drain,
+        requested: Drain,
+    ) -> Result<Turn, ControlError> {
+        if !held.interrupts
+            && survey(&self.cluster, spec).await.observation.members.known().is_none()
+        {
+            return Ok(Turn::Wait("the other voters have no quorum".to_owned()));
+        }
+        if self.cluster.control.state().drain.as_ref() != Some(held) {
+            return Ok(Turn::Wait("the drain has changed".to_owned()));
+        }
+        let mut drain = Drain { boot_id: requested.boot_id, ..held.clone() };
+        // A new reason alone is not worth waiting for a request or a pause.
+        if !requested.reason.is_empty() && state.goal.is_none() && state.paused.is_none() {
+            drain.reason = requested.reason;
+        }
+        if drain == *held || self.request.dry_run {
+            return Ok(Turn::Done(drained(held)));
+        }
+        let (text, checked_at) = (drained(&drain), (state.goal_number, state.task_number));
+        self.commit(DrainEntry::Lock { drain, checked_at }).await?;
+        Ok(Turn::Done(text))
     }
 
     /// The checks that need no observation.
@@ -271,7 +295,7 @@ impl Attempts {
                 return Ok(Turn::Failed("it was drained again; see `etcd-manager events`".into()));
             }
             Some(held) => {
-                let entry = held.advance(Some(DrainPhase::Returning), "requested by an operator");
+                let entry = held.advance(Some(DrainPhase::Returning), "ended by `undrain`");
                 self.commit(entry).await?;
                 let verb = if held.keeps_nodes_down() { "starting" } else { "checking" };
                 return Ok(Turn::Wait(format!("{verb} {}", names(held))));

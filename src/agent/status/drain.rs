@@ -45,7 +45,16 @@ pub(super) fn add(report: &mut StatusReport, drain: &Drain, now_ms: u64) {
         }
     }
     let is_reachable = report.hosts.iter().all(|it| it.host != drain.host || it.answers);
-    if is_reachable && report.advice.is_none() && drain.phase != DrainPhase::Returning {
+    let is_needed = drain.keeps_nodes_down() && !drain.interrupts && report.quorum.tolerance < 0;
+    if is_reachable && is_needed && !report.agents_lack_quorum() && report.rebuilding.is_none() {
+        let text = format!("the cluster has no quorum without {holder}. Start its nodes now");
+        report.advice = Some(Advice::run(text, &drain.undrain()));
+    }
+    if is_reachable
+        && report.rebuilding.is_none()
+        && report.advice.is_none()
+        && drain.phase != DrainPhase::Returning
+    {
         let text = if drain.phase == DrainPhase::Suspended {
             format!(
                 "run `drain` again before you reboot {holder} or continue the work on it. If the work is finished, end its drain"

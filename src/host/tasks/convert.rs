@@ -84,6 +84,14 @@ pub(super) async fn convert(host: &Arc<Host>, config: &ShimConfig) -> Result<Str
 /// Prepares a start on existing data: refuses a binary that would convert the data outside of a
 /// plan, and completes an export that was interrupted.
 pub(super) async fn before_start(host: &Host, config: &ShimConfig) -> Result<(), TaskError> {
+    // After a drain, the leader agent assumes the previous program, which may no longer be usable.
+    if host.control.state().keeps_program(&config.node)
+        && data_dir::format_of(&*host.settings.disk, &config.data_dir) == Some(DataFormat::EtcdNode)
+        && host.programs.is_ours(config.launch.user.as_deref(), &config.launch.binary).await
+            == Some(false)
+    {
+        return Err(StartError::Unconverted.into());
+    }
     if data_dir::format_of(&*host.settings.disk, &config.data_dir) != Some(DataFormat::Stock) {
         return Ok(());
     }

@@ -4,6 +4,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde_json::Value;
 
 use super::{
@@ -294,4 +298,30 @@ fn soak_upgraded_agents_accept_the_store_format_and_restart_without_an_alert() -
     let status = hosts.await_converged(15)?;
     assert_eq!(hosts.variable(&status, "n3", "EM_STORE_FORMAT")?, "1");
     Ok(())
+}
+
+#[test]
+fn soak_a_hung_voter_suspends_the_drain_and_a_pending_switch_keeps_waiting() -> Result<()> {
+    let hosts = Hosts::new(Profile::of(Kind::Real35))?;
+    expect(&hosts, 17, "drain", 0)?;
+    expect(&hosts, 17, "drain --reason second", 0)?;
+    assert_eq!(hosts.status_of(15)?["drain"]["reason"], "second");
+    let spec = std::fs::read_to_string(hosts.spec())?;
+    let switched: Vec<_> = spec.lines().filter(|line| !line.starts_with("binary")).collect();
+    std::fs::write(hosts.spec(), switched.join("\n"))?;
+    let applied = hosts.run(&["apply", "--yes", "--timeout", "8s"])?;
+    ensure!([1, 6].contains(&applied.code), "{applied:?}");
+    let (last, hung) = (hosts.node_pid(15)?, hosts.node_pid(16)?);
+    kill(Pid::from_raw(hung), Signal::SIGSTOP)?;
+    expect(&hosts, 17, "drain --dry-run", 5)?;
+    let served = wait::until_blocking(SOON, "n1 and n3 serve", || put(&hosts, 17, 0..KEYS));
+    kill(Pid::from_raw(hung), Signal::SIGCONT)?;
+    served?;
+    ensure_safety_eq!(hosts.node_pid(15)?, last);
+    let events = hosts.run(&["events"])?.out;
+    ensure_safety!(!events.contains("convert"), "{events}");
+    expect(&hosts, 17, "undrain", 0)?;
+    await_undrained(&hosts)?;
+    ensure!(hosts.run(&["events"])?.out.contains("convert"), "the switch must have resumed");
+    check_kept(&hosts, 16, KEYS).map(drop)
 }
