@@ -306,9 +306,10 @@ fn soak_a_hung_voter_suspends_the_drain_and_a_pending_switch_keeps_waiting() -> 
     expect(&hosts, 17, "drain", 0)?;
     expect(&hosts, 17, "drain --reason second", 0)?;
     assert_eq!(hosts.status_of(15)?["drain"]["reason"], "second");
-    let spec = std::fs::read_to_string(hosts.spec())?;
-    let switched: Vec<_> = spec.lines().filter(|line| !line.starts_with("binary")).collect();
-    std::fs::write(hosts.spec(), switched.join("\n"))?;
+    hosts.edit_spec(|spec| {
+        spec["defaults"].as_table_mut().context("[defaults]")?.remove("binary");
+        Ok(())
+    })?;
     let applied = hosts.run(&["apply", "--yes", "--timeout", "8s"])?;
     ensure!([1, 6].contains(&applied.code), "{applied:?}");
     let (last, hung) = (hosts.node_pid(15)?, hosts.node_pid(16)?);
