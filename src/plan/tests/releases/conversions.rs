@@ -241,3 +241,20 @@ fn a_full_quota_blocks_a_new_member_only_if_the_others_have_a_larger_one() {
         assert_eq!(notes.contains("may take 101 MiB"), is_blocked, "{notes}");
     }
 }
+
+#[test]
+fn a_return_to_store_format_1_needs_a_quota_of_twice_the_data() {
+    let returning = |in_use_mib| {
+        let mut fixture = with_data(fixture(3, OURS, OURS), in_use_mib);
+        fixture.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
+        fixture
+    };
+    assert!(!planned(&returning(45)).is_empty());
+    let mut full = returning(60);
+    assert_refused(&full, "may take 120 MiB in store format 1");
+    let launch = full.launch("n2");
+    if let Fact::Known(crate::Process::Running(run)) = &mut full.observed_mut("n2").process {
+        run.launch = launch;
+    }
+    assert!(!planned(&full).is_empty());
+}
