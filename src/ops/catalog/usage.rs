@@ -38,6 +38,9 @@ pub const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 const AGENT_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for the first backup after a restore or recovery.
 const FIRST_BACKUP_MAX: Duration = Duration::from_secs(20);
+/// Agents poll their members once a second. After this delay, the sizes in the status reflect
+/// a preceding command, such as `defrag`.
+const STATUS_LAG: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state to measure, and the prefixes to list.
@@ -144,6 +147,9 @@ async fn ask_cluster(
     let Some(mut agent) = connect::find_agent(&spec, &source.agent_options).await else {
         return Ok((Some(spec), None));
     };
+    if request.id.is_none() {
+        sleep(STATUS_LAG).await;
+    }
     let mut status =
         timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
     if request.id.is_none() && status.as_ref().is_some_and(awaits_backup) {

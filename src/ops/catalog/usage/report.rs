@@ -104,20 +104,46 @@ impl UsageReport {
         self.gaps = gaps;
     }
 
-    /// Adds the database of a cluster that has reached `revision`.
+    /// Adds the database of a cluster that has reached `revision`, unless it contradicts the other sizes.
     pub(super) fn set_database(&mut self, database: Database, revision: i64) {
-        if revision > self.until.revision {
+        let is_behind = revision > self.until.revision;
+        if is_behind {
             self.note(&format!(
                 "The cluster has reached revision {revision}; writes after revision {} are not included. Run `etcd-manager backup create` to include them.",
                 self.until.revision
             ));
-        } else {
-            let known = self.current_bytes + self.old_bytes + database.free_bytes.unwrap_or(0);
-            self.other_bytes = database.bytes.checked_sub(known);
-            if self.other_bytes.is_none() {
-                self.note("The parts exceed the database's size, because the members' status lags behind recent writes or a compaction. Try again in a minute.");
-            }
         }
+        let known = self.current_bytes + self.old_bytes + database.free_bytes.unwrap_or(0);
+        let Some(rest) = database.bytes.checked_sub(known) else {
+            self.age_ms = self.age_ms.filter(|_| is_behind);
+            self.note("The database's size is omitted and old revisions may be overstated, because the figures do not all reflect a recent write or compaction. Try again in a minute.");
+            return;
+        };
+        self.other_bytes = (!is_behind).then_some(rest);
         self.database = Some(database);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::UsageOrder;
+
+    use super::*;
+
+    #[test]
+    fn a_database_that_is_smaller_than_its_parts_is_omitted() {
+        let shown = |free_bytes, revision| {
+            let query = UsageQuery { prefix: Vec::new(), depth: 1, limit: 1, order: UsageOrder::Size };
+            let point = Point { revision: 5, at_ms: None };
+            let mut report = UsageReport::new(KeyUsage::default(), &query, point, point);
+            (report.current_bytes, report.old_bytes, report.age_ms) = (40, 30, Some(0));
+            let database = Database { member: "n1".to_owned(), bytes: 74, quota_bytes: None, free_bytes };
+            report.set_database(database, revision);
+            (report.database.is_some(), report.other_bytes, report.age_ms, report.notes.len())
+        };
+        assert_eq!(shown(Some(1), 5), (true, Some(3), Some(0), 0));
+        assert_eq!(shown(Some(1), 6), (true, None, Some(0), 1));
+        assert_eq!(shown(Some(32), 5), (false, None, None, 1));
+        assert_eq!(shown(Some(32), 6), (false, None, Some(0), 2));
     }
 }
