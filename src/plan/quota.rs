@@ -33,8 +33,8 @@ pub(crate) fn too_small(assessment: &Assessment<'_>, name: &str) -> Option<Note>
     {
         return None;
     }
-    let has_format_1 = selects_format_1(&node.environment)
-        || program.is_some_and(Program::is_earlier_build);
+    let has_format_1 =
+        selects_format_1(&node.environment) || program.is_some_and(Program::is_earlier_build);
     let converted =
         |bytes: u64| bytes.saturating_add(if has_format_1 { bytes } else { bytes / 10 });
     let needed = ours().map(|(_, bytes)| bytes).max();

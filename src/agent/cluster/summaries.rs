@@ -28,9 +28,17 @@ pub(crate) struct Summaries(Mutex<BTreeMap<PathBuf, Cached>>);
 #[derive(Debug)]
 struct Cached {
     inventory: Inventory,
+    /// All deltas of the listing, until the recorder takes them or adds one.
+    deltas: Option<Vec<(DeltaId, u64)>>,
     stamp: Stamp,
     /// When the listing started.
     listed: Instant,
+}
+
+impl Cached {
+    fn is_current(&self, stamp: Stamp, now: Instant) -> bool {
+        self.stamp == stamp && now.duration_since(self.listed) < AGE_MAX
+    }
 }
 
 /// Changes when a file in a directory is created, renamed or deleted, or the directory's permissions change.
@@ -53,8 +61,21 @@ impl Summaries {
         let stamp = Stamp::of(store.dir())?;
         let all = self.0.lock();
         let cached = all.get(store.dir())?;
-        let is_current = cached.stamp == stamp && now.duration_since(cached.listed) < AGE_MAX;
+        let is_current = cached.is_current(stamp, now);
         is_current.then(|| ListedLocation { store, inventory: cached.inventory.clone() })
+    }
+
+    /// Takes the deltas of the last listing if it is current, which saves the recorder a listing. Blocks.
+    pub(crate) fn take_deltas(
+        &self,
+        directory: &Path,
+        now: Instant,
+    ) -> Option<Vec<(DeltaId, u64)>> {
+        // Opening the directory makes NFS revalidate its attributes, which another host may have changed.
+        let _open = fs::read_dir(directory).ok()?;
+        let stamp = Stamp::of(directory)?;
+        let mut all = self.0.lock();
+        all.get_mut(directory).filter(|it| it.is_current(stamp, now))?.deltas.take()
     }
 
     /// Lists all files of a directory, and renews its summary. Blocks.
@@ -76,6 +97,7 @@ impl Summaries {
             listed.as_ref().ok().filter(|(it, _)| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
         let renewed = large.zip(stamp).map(|((source, _), stamp)| Cached {
             inventory: summarise(source).inventory,
+            deltas: Some(source.inventory.deltas.clone()),
             stamp,
             listed: now,
         });
@@ -101,7 +123,7 @@ impl Summaries {
             && let Some(last) = cached.inventory.deltas.last_mut()
             && extend(last, delta)
         {
-            cached.stamp = after;
+            (cached.stamp, cached.deltas) = (after, None);
         } else {
             all.remove(directory);
         }
@@ -188,6 +210,19 @@ mod tests {
         assert_eq!(compare(), 300);
         fs::remove_dir_all(store.dir()).unwrap();
         assert_eq!(compare(), 0);
+    }
+
+    #[test]
+    fn the_recorder_reuses_only_a_current_listing() {
+        let ((_to, store), summaries, now) = (directory(), Summaries::default(), Instant::now());
+        let take = |now| summaries.take_deltas(store.dir(), now);
+        runs(&summaries, &store, now);
+        write(&store, delta(300, 301), "x").unwrap();
+        assert_eq!(take(now), None);
+        runs(&summaries, &store, now);
+        assert_eq!(take(now + AGE_MAX), None);
+        assert_eq!(take(now), Some(store.deltas().unwrap()));
+        assert_eq!(take(now), None);
     }
 
     #[test]

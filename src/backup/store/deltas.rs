@@ -113,16 +113,21 @@ impl Store {
     /// # Errors
     /// Also fails if the directory does not exist, because a backup must come first.
     pub fn add_packed(&self, delta: PackedDelta, host: &str) -> io::Result<()> {
-        self.add_and_list(delta, host).map(drop)
+        self.add_and_list(delta, host, None).map(drop)
     }
 
-    /// Like [`Store::add_packed`], and returns all deltas for [`Store::merge_among`].
+    /// Like [`Store::add_packed`], and returns all deltas for [`Store::merge_among`]. `listed` is
+    /// a current listing of the deltas, if the caller has one.
     pub fn add_and_list(
         &self,
         delta: PackedDelta,
         host: &str,
+        listed: Option<Vec<(DeltaId, u64)>>,
     ) -> io::Result<BTreeMap<DeltaId, u64>> {
-        let mut known = deltas_in(&self.files()?);
+        let mut known = match listed {
+            Some(listed) => listed.into_iter().collect(),
+            None => deltas_in(&self.files()?),
+        };
         let last = known.keys().rfind(|id| id.end.epoch == delta.id().end.epoch);
         // Other hosts may write to a shared directory.
         if let Some(new) =

@@ -117,13 +117,15 @@ async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<()
     let record = dirs.cluster.control.state().backup.clone().and_then(|record| record.taken);
     let next = record.map_or(0, |(last, _)| last.bytes);
     let summaries = dirs.cluster.backups.summaries.clone();
+    let clock = dirs.cluster.host.settings.clock.clone();
     let work = move || {
         if !disk.exists(to.dir())? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         require_free_space(&*disk, to.dir(), new.bytes() + next)?;
-        let mut known =
-            summaries.add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host))?;
+        let listed = summaries.take_deltas(to.dir(), clock.now());
+        let mut known = summaries
+            .add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host, listed))?;
         if let Err(error) = to.merge_among(&mut known, &host) {
             tracing::debug!("cannot merge the deltas in {}: {error}", to.dir().display());
         }

@@ -133,11 +133,13 @@ mod tests {
     #[test]
     fn a_database_that_is_smaller_than_its_parts_is_omitted() {
         let shown = |free_bytes, revision| {
-            let query = UsageQuery { prefix: Vec::new(), depth: 1, limit: 1, order: UsageOrder::Size };
+            let query =
+                UsageQuery { prefix: Vec::new(), depth: 1, limit: 1, order: UsageOrder::Size };
             let point = Point { revision: 5, at_ms: None };
             let mut report = UsageReport::new(KeyUsage::default(), &query, point, point);
             (report.current_bytes, report.old_bytes, report.age_ms) = (40, 30, Some(0));
-            let database = Database { member: "n1".to_owned(), bytes: 74, quota_bytes: None, free_bytes };
+            let database =
+                Database { member: "n1".to_owned(), bytes: 74, quota_bytes: None, free_bytes };
             report.set_database(database, revision);
             (report.database.is_some(), report.other_bytes, report.age_ms, report.notes.len())
         };
