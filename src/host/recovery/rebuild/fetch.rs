@@ -60,6 +60,7 @@ fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryErro
 /// Returns the path of a verified local copy of the image, downloading it if necessary.
 pub(crate) async fn fetch(
     host: &Arc<Host>,
+    name: &str,
     rebuild: &RebuildPaths,
     attempt: Attempt,
     choice: &Choice,
@@ -73,6 +74,11 @@ pub(crate) async fn fetch(
         let seed = voters.and_then(|voters| voters.get(&choice.seed));
         let seed = seed.ok_or(RecoveryError::SeedNotVoter)?;
         let image = RebuildPaths::of(host, &seed.node, choice)?.image;
+        // The generation opens only after the seed's task has checked the digest of this file.
+        // Every restore also verifies the checksum at its end.
+        if name != seed.node && desired.members.contains_key(&seed.node) && image.exists() {
+            return Ok(image);
+        }
         return existing_image(disk, image, desired).await?.ok_or(RecoveryError::ImageMissing);
     }
     if let Some(image) = existing_image(disk.clone(), rebuild.image.clone(), desired).await? {

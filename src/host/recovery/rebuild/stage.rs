@@ -110,7 +110,7 @@ async fn build(
     let account = user.as_deref().map(Account::find).transpose()?;
     can_be_replaced(&rebuild, desired.bytes)?;
     let stock = StockEtcd::of(host, name).await?;
-    let image = fetch(host, &rebuild, attempt, choice, desired).await?;
+    let image = fetch(host, name, &rebuild, attempt, choice, desired).await?;
     if !runs_as_seed(host, name, choice)? {
         let member = ScratchMember::new(host, rebuild.verified.clone(), &format!("image-{name}"));
         serve(member.run_by(stock.clone()).in_recovery(cache_flag.clone()), image.clone()).await?;
