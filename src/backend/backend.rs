@@ -172,6 +172,16 @@ impl Backend {
         Ok(View::new(stored))
     }
 
+    /// Like [`Backend::view`], for reading all rows. The view takes longer to open, but it scans
+    /// faster and evicts nothing from the page cache.
+    ///
+    /// # Errors
+    /// `Dead`, `Closed`.
+    pub fn export_view(&self) -> Result<View, BackendError> {
+        let stored = self.view()?.into_stored();
+        Ok(View::new(stored.detached().map_or(stored, Arc::new)))
+    }
+
     /// Blocks until all earlier writes are durable.
     ///
     /// # Errors

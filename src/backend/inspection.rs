@@ -138,17 +138,23 @@ pub fn format_of(disk: &dyn Disk, path: &Path) -> Option<Format> {
     read_unverified(disk, path, store::load_usage).ok().map(|usage| usage.format)
 }
 
-fn read_unverified<T>(
+pub(crate) fn read_unverified<T>(
     disk: &dyn Disk,
     path: &Path,
     read: impl FnOnce(&Database) -> Result<T, redb::Error>,
 ) -> Result<T, InspectError> {
-    let file = Box::new(ReadAhead::new(open_file(disk, path)?));
+    let database = open_unverified(Box::new(ReadAhead::new(open_file(disk, path)?)))?;
+    // Closing the database reads pages too, so the closure owns it.
+    guarded(move || read(&database))?.map_err(|error| fault(&error))
+}
+
+/// Opens a file on an overlay, without checking its pages. Fails if the file needs repair.
+pub(crate) fn open_unverified(file: Box<dyn DiskFile>) -> Result<Database, InspectError> {
     let view = View::new(file).map_err(InspectError::Unreadable)?;
     guarded(|| {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES).set_repair_callback(RepairSession::abort);
-        read(&builder.create_with_backend(view)?)
+        builder.create_with_backend(view).map_err(redb::Error::from)
     })?
     .map_err(|error| fault(&error))
 }
@@ -160,7 +166,11 @@ fn open_file(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, InspectE
     })
 }
 
-fn scan(database: &Database, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), redb::Error> {
+pub(crate) fn scan(
+    database: &Database,
+    bucket: Bucket,
+    visit: &mut Visit<'_>,
+) -> Result<(), redb::Error> {
     let rows = database.begin_read()?.open_table(table(bucket))?;
     let mut rows = StoredRows::new(&rows, bucket, Bound::Unbounded, Bound::Unbounded)?;
     while let Some((key, value)) = rows.next_row()? {

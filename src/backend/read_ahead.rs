@@ -1,7 +1,7 @@
-//! Reads a file that does not change in larger pieces than requested. redb reads one page at a time,
+//! Reads pages that do not change in larger pieces than requested. redb reads one page at a time,
 //! and a pass over a table visits long runs of adjacent pages.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use disk::DiskFile;
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ const WINDOW_BYTES_MAX: usize = 128 * 1024;
 /// A read-only file with a window that doubles for as long as reads are sequential.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
-    file: Box<dyn DiskFile>,
+    file: Arc<dyn DiskFile>,
     window: Mutex<Window>,
 }
 
@@ -26,9 +26,9 @@ struct Window {
 }
 
 impl ReadAhead {
-    pub(crate) fn new(file: Box<dyn DiskFile>) -> Self {
+    pub(crate) fn new(file: impl Into<Arc<dyn DiskFile>>) -> Self {
         let window = Window { buffer: vec![0; WINDOW_BYTES_MAX].into(), offset: 0, len: 0 };
-        Self { file, window: Mutex::new(window) }
+        Self { file: file.into(), window: Mutex::new(window) }
     }
 }
 

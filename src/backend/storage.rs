@@ -35,6 +35,11 @@ impl Storage {
         Self { file: file.into(), sealed, sync, commits, frozen, footprint, pending }
     }
 
+    /// The file itself, which holds every page of the completed commits.
+    pub(crate) fn file(&self) -> Arc<dyn DiskFile> {
+        Arc::clone(&self.file)
+    }
+
     pub(crate) fn lock_commits(&self) -> MutexGuard<'_, ()> {
         self.commits.lock()
     }

@@ -1,6 +1,7 @@
 //! The redb file: opening, durable commits, read transactions and defragmentation.
 
 mod compact;
+mod detached;
 mod loader;
 mod rows;
 mod sizes;
@@ -216,6 +217,8 @@ fn begin(database: &Database) -> Result<WriteTransaction, redb::Error> {
 pub(crate) struct Stored {
     /// One for each of [`Bucket::ALL`].
     tables: Box<[ReadTable]>,
+    /// Protects the pages of a [detached](Self::detached) transaction. Dropped before the database.
+    pinned: Option<Arc<Self>>,
     /// Keeps the file open. Dropped after the tables.
     database: Arc<Database>,
     storage: Storage,
@@ -234,12 +237,17 @@ impl Stored {
         for bucket in Bucket::ALL {
             tables.push(transaction.open_table(table(bucket))?);
         }
-        Ok(Self { tables: tables.into(), database: Arc::clone(database), storage: storage.clone() })
+        Ok(Self {
+            tables: tables.into(),
+            pinned: None,
+            database: Arc::clone(database),
+            storage: storage.clone(),
+        })
     }
 
     /// A read transaction of the same file's latest commit.
     pub(crate) fn latest(&self) -> Result<Self, redb::Error> {
-        Self::begin(&self.database, &self.storage)
+        Self::begin(&self.pinned.as_deref().unwrap_or(self).database, &self.storage)
     }
 
     /// The file's storage, to seal or scrub it.

@@ -217,7 +217,7 @@ impl StoppedMember {
         }
         let backend = self.copy_store(disk, copy, options)?;
         let (log, v2) = self.catch_up(&backend, tail_max)?;
-        let mut writer = export::begin_file(&**disk, &backend.view()?, draft)?;
+        let mut writer = export::begin_file(&**disk, &backend.export_view()?, draft)?;
         if !v2.is_empty() {
             let index = backend.get(Bucket::Meta, CONSISTENT_INDEX)?.unwrap_or_default();
             let json =

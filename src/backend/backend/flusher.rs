@@ -66,6 +66,7 @@ fn publish(shared: &Shared, store: &Store) -> Result<(), redb::Error> {
 
 fn compact(shared: &Shared, store: &mut Store) -> Result<(), redb::Error> {
     let copies = shared.control.copies_desired();
+    let old_file = shared.live.read().stored.clone();
     let failure = match store.compact() {
         Ok(()) => {
             publish(shared, store)?;
@@ -76,6 +77,8 @@ fn compact(shared: &Shared, store: &mut Store) -> Result<(), redb::Error> {
         Err(CompactFailure::Unknown(error)) => return Err(error),
     };
     shared.control.compacted(copies, store.sizes(), failure);
+    // Freeing the blocks and the cache of a large file is slow, and callers need not wait for it.
+    drop(old_file);
     Ok(())
 }
 

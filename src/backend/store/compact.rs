@@ -6,13 +6,15 @@ use std::{
     io,
     ops::ControlFlow,
     path::{Path, PathBuf},
+    thread,
 };
 
 use disk::{Disk, Open};
 
 use super::{Loader, OpenFile, Store, remove_if_there};
 use crate::{
-    Bucket, Format, InspectError, Inspection, error::from_io, footprint::Footprint, layer::Layer,
+    Bucket, Format, InspectError, Inspection, Visit, error::from_io, footprint::Footprint,
+    inspection, layer::Layer,
 };
 
 /// The state after a failed defragmentation.
@@ -50,22 +52,16 @@ impl Store {
 
     /// Replaces the file with a copy, if that is smaller than `limit_bytes`.
     fn rewrite(&mut self, format: Format, limit_bytes: u64) -> Result<(), CompactFailure> {
-        // The copy would give damaged rows valid checksums.
-        let source = Inspection::open(&*self.disk, &self.path).map_err(|error| match error {
-            InspectError::Corrupt(what) => CompactFailure::Damaged(what),
-            error => CompactFailure::Kept(from_io(io::Error::other(error))),
-        })?;
         let copy_path = copy_path(&self.path);
         let copied = self
-            .copy_to(&source, &copy_path, format)
-            .and_then(|in_use| self.size_of(&copy_path, in_use));
-        drop(source);
+            .verified_copy(&copy_path, format)
+            .and_then(|in_use| self.size_of(&copy_path, in_use).map_err(CompactFailure::Kept));
         if !copied.as_ref().is_ok_and(|bytes| *bytes < limit_bytes) {
             // Best effort: the next open removes it anyway.
             if let Err(error) = remove_leftover(&*self.disk, &self.path) {
                 tracing::warn!(%error, "cannot remove the temporary file of a defragmentation");
             }
-            return copied.map(drop).map_err(CompactFailure::Kept);
+            return copied.map(drop);
         }
         self.disk
             .rename(&copy_path, &self.path)
@@ -78,6 +74,32 @@ impl Store {
         Ok(())
     }
 
+    /// Copies the rows while another thread verifies the file. The copy gives damaged rows valid
+    /// checksums, so it must not be used after an error.
+    fn verified_copy(&self, path: &Path, format: Format) -> Result<u64, CompactFailure> {
+        let verify = || Inspection::open(&*self.disk, &self.path);
+        let (copied, verified) = thread::scope(|scope| {
+            let verifier = thread::Builder::new().name("backend-verify".to_owned());
+            let verifier = verifier.spawn_scoped(scope, verify).ok();
+            let copied = inspection::read_unverified(&*self.disk, &self.path, |source| {
+                Ok(self
+                    .copy_to(path, format, |bucket, visit| inspection::scan(source, bucket, visit)))
+            });
+            (copied, verifier.and_then(|it| it.join().ok()).unwrap_or_else(verify))
+        });
+        let source = verified.map_err(|error| match error {
+            InspectError::Corrupt(what) => CompactFailure::Damaged(what),
+            error => CompactFailure::Kept(from_io(io::Error::other(error))),
+        })?;
+        // Only an inspection can read a file that needs repair.
+        let copied = copied.unwrap_or_else(|_| {
+            self.copy_to(path, format, |bucket, visit| {
+                source.scan(bucket, visit).map_err(|error| from_io(io::Error::other(error)))
+            })
+        });
+        copied.map_err(CompactFailure::Kept)
+    }
+
     fn size_of(&self, path: &Path, in_use_bytes: u64) -> Result<u64, redb::Error> {
         let file = self.disk.open(path, Open::Read).map_err(from_io)?;
         let footprint = Footprint::of(&*file, in_use_bytes);
@@ -87,19 +109,18 @@ impl Store {
     /// Returns the space that the rows need in the copy.
     fn copy_to(
         &self,
-        source: &Inspection,
         path: &Path,
         format: Format,
+        scan: impl Fn(Bucket, &mut Visit<'_>) -> Result<(), redb::Error>,
     ) -> Result<u64, redb::Error> {
         remove_leftover(&*self.disk, &self.path)?;
         let mut copy = Loader::start(&*self.disk, path, format, self.sync)?;
         for bucket in Bucket::ALL {
             let mut written = Ok(());
-            let scanned = source.scan(bucket, &mut |key, value| {
+            scan(bucket, &mut |key, value| {
                 written = copy.push(bucket, key, value);
                 if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            });
-            scanned.map_err(io::Error::other)?;
+            })?;
             written?;
         }
         Ok(copy.complete()?.in_use_bytes)

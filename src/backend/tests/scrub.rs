@@ -68,3 +68,25 @@ fn a_cancelled_scrub_is_no_evidence_of_damage() {
     }
     backend.view().unwrap().scrub(Box::new(|_| ControlFlow::Continue(()))).unwrap();
 }
+
+#[test]
+fn an_export_view_keeps_its_rows_during_commits_and_defragmentation() {
+    use std::ops::Bound::Unbounded;
+
+    let (_disk, backend) = filled();
+    assert!(backend.view().unwrap().into_stored().detached().is_some());
+    let (view, commit) = (backend.export_view().unwrap(), committing(&backend));
+    for _ in 0..2 {
+        let mut rows = 0_u64;
+        view.scan(Bucket::Key, Unbounded, Unbounded, &mut |key, value| {
+            assert_eq!((key, value), (&revision(rows)[..], &[7; 500][..]));
+            rows += 1;
+            if rows.is_multiple_of(10) { commit(0) } else { ControlFlow::Continue(()) }
+        })
+        .unwrap();
+        assert_eq!(rows, ROWS);
+        backend.defragment().unwrap();
+    }
+    drop(view);
+    backend.export_view().unwrap().scrub(committing(&backend)).unwrap();
+}

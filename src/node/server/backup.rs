@@ -75,7 +75,7 @@ impl Server {
         &self,
         parts: &mpsc::Sender<Result<Part, ApiError>>,
     ) -> Result<u64, BackupError> {
-        let view = self.backend.load().view().map_err(BackupError::Store)?;
+        let view = self.backend.load().export_view().map_err(BackupError::Store)?;
         let layout = export::measure(&view).map_err(BackupError::File)?;
         let outlet = Outlet {
             parts: parts.clone(),
