@@ -74,7 +74,7 @@ impl Store {
             return Err(ApiError::FutureRevision);
         }
         let revision = if revision <= 0 { current } else { revision };
-        let kept = self.kept(revision, compact_revision);
+        let mut kept = self.kept(revision, compact_revision).into_iter().peekable();
         let view = self.backend.view().map_err(failure)?;
         drop(compaction);
         let mut hash = crc32c::crc32c(Bucket::Key.name().as_bytes());
@@ -87,8 +87,10 @@ impl Store {
             if rev.main > revision {
                 return ControlFlow::Break(());
             }
+            // The rows ascend, as do the kept revisions.
+            while kept.next_if(|it| *it < rev).is_some() {}
             // Skip compacted rows, because members delete them at different times.
-            let removed = rev.main <= compact_revision && kept.binary_search(&rev).is_err();
+            let removed = rev.main <= compact_revision && kept.peek() != Some(&rev);
             let skipped = removed || (tombstone && rev.main == compact_revision);
             if !skipped {
                 hash = crc32c::crc32c_append(hash, key);
