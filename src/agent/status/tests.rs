@@ -91,6 +91,21 @@ fn backup() -> BackupReport {
     }
 }
 
+fn unreachable_host() -> HostReport {
+    HostReport {
+        host: "10.0.34.15".to_owned(),
+        address: "10.0.34.15:2378".to_owned(),
+        agent: None,
+        version: "0.1.0".to_owned(),
+        entry_version: 3,
+        role: "leader".to_owned(),
+        answers: false,
+        reason: Some("timed out".to_owned()),
+        clock_ahead_ms: Some(-1200),
+        certificate: member("n1").certificate,
+    }
+}
+
 pub(crate) fn report() -> StatusReport {
     StatusReport {
         schema: STATUS_SCHEMA,
@@ -144,18 +159,7 @@ pub(crate) fn report() -> StatusReport {
             state_dir: "/s".to_owned(),
             host: String::new(),
         },
-        hosts: vec![HostReport {
-            host: "10.0.34.15".to_owned(),
-            address: "10.0.34.15:2378".to_owned(),
-            agent: None,
-            version: "0.1.0".to_owned(),
-            entry_version: 3,
-            role: "leader".to_owned(),
-            answers: false,
-            reason: Some("timed out".to_owned()),
-            clock_ahead_ms: Some(-1200),
-            certificate: member("n1").certificate,
-        }],
+        hosts: vec![unreachable_host()],
         builds: Some("agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h".to_owned()),
         members: vec![member("n1"), fallen()],
         weak_points: Vec::new(),

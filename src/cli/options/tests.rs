@@ -42,7 +42,12 @@ fn has(command: &Command, long: &str) -> bool {
 fn no_option_uses_a_synonym() {
     for (path, command) in commands() {
         for (synonym, name) in SYNONYMS {
-            assert!(!has(&command, synonym), "{path}: make --{synonym} an alias of --{name}");
+            // `status --wait` is a switch, and `--timeout` limits it.
+            let is_distinct = path == "status" && synonym == "wait";
+            assert!(
+                is_distinct || !has(&command, synonym),
+                "{path}: make --{synonym} an alias of --{name}"
+            );
         }
     }
 }
