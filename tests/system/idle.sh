@@ -7,6 +7,7 @@
 # SECONDS, 60 by default.
 set -u
 programs=$(realpath "$1") etcd=$(realpath "$2") seconds=${3:-60}
+# shellcheck source=tests/system/containers.sh
 . "$(dirname "$0")/containers.sh"
 
 ip -n $switch addr add 10.0.0.100/24 dev br0

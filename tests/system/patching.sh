@@ -9,6 +9,7 @@
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") layer=${4:-}
 page=$(dirname "$0")/../../docs/guides/change/patching.md
+# shellcheck source=tests/system/containers.sh
 . "$(dirname "$0")/containers.sh"
 root=${layer:+$layer:}$root
 

@@ -6,6 +6,7 @@
 # SERVER is etcd-node or stock. PROGRAMS is the directory of our three programs, and ETCD that of a stock etcd and etcdctl.
 set -u
 server=$1 programs=$(realpath "$2") etcd=$(realpath "$3")
+# shellcheck source=tests/system/containers.sh
 . "$(dirname "$0")/containers.sh"
 
 # round_trip MILLISECONDS: a round trip between hosts crosses four delayed links, and one from the workstation two.
