@@ -313,6 +313,7 @@ fn json_output_keeps_all_released_fields() {
         ".client_certificates",
         ".comparison",
         ".divergent",
+        ".drain",
         ".hosts.certificate",
         ".hosts.clock_ahead_ms",
         ".hosts.entry_version",
