@@ -202,7 +202,8 @@ async fn unmanaged(program: &Program, load: Load, length: Duration) -> Result<Ou
 /// Runs one load on a fresh cluster from `init`, and checks that the deltas kept up.
 async fn in_production(program: &Program, load: Load, length: Duration) -> Result<Outcome> {
     let cluster = Production::start(program).await?;
-    let outcome = measure(load, length, cluster.target()?, cluster.pids()?, cluster.root()).await?;
+    let (target, pids) = (cluster.target()?, cluster.pids().await?);
+    let outcome = measure(load, length, target, pids, cluster.root()).await?;
     cluster.wait_for_deltas().await?;
     Ok(outcome)
 }

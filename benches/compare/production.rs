@@ -118,18 +118,25 @@ impl Production {
         Ok(Target { urls: urls.collect(), credentials: Some(self.root().join("pki/people")) })
     }
 
-    /// The process IDs of the three servers, and of the manager's processes on the hosts.
-    pub(crate) fn pids(&self) -> Result<(Vec<u32>, Vec<u32>)> {
-        let (mut servers, mut agents) = (Vec::new(), Vec::new());
-        for pid in self.hosts.iter().flat_map(|host| descendants(host.id())) {
-            match fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim() {
-                "etcd" | "etcd-node" => servers.push(pid),
-                "etcd-manager" => agents.push(pid),
-                _ => {}
+    /// The process IDs of the three servers, and of the manager's processes on the hosts. Waits for
+    /// the temporary member that tests a backup to exit.
+    pub(crate) async fn pids(&self) -> Result<(Vec<u32>, Vec<u32>)> {
+        for _ in 0..POLLS_MAX {
+            let servers = self.processes(&["etcd", "etcd-node"]);
+            if servers.len() == HOSTS.len() {
+                return Ok((servers, self.processes(&["etcd-manager"])));
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        ensure!(servers.len() == HOSTS.len(), "{} servers are running", servers.len());
-        Ok((servers, agents))
+        anyhow::bail!("{} servers are running", self.processes(&["etcd", "etcd-node"]).len())
+    }
+
+    fn processes(&self, names: &[&str]) -> Vec<u32> {
+        let is_named = |pid: &u32| {
+            fs::read_to_string(format!("/proc/{pid}/comm"))
+                .is_ok_and(|it| names.contains(&it.trim()))
+        };
+        self.hosts.iter().flat_map(|host| descendants(host.id())).filter(is_named).collect()
     }
 
     /// The directory that holds all data and logs.
