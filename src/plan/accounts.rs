@@ -176,7 +176,7 @@ impl Input<'_> {
             ),
             Some(user) if state.rejected.contains(user) => (
                 format!("etcd rejects the password in the file of the manager's user {user}"),
-                "correct the file, or set its password with `etcdctl user passwd`",
+                "correct the file, or set its password with `etcd-manager ctl user passwd`",
             ),
             Some(_) => return None,
         };

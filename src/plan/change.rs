@@ -346,8 +346,7 @@ fn replaceable<'a>(
 ) -> Option<DroppedMember<'a>> {
     let Some(member) = membership::listed(assessment, &node.name) else {
         let text = "another member has its name or its peer URLs".to_owned();
-        let remedy =
-            "give it a unique name and URLs, or remove that member with `etcdctl member remove`";
+        let remedy = "give it a unique name and URLs, or remove that member with `etcd-manager ctl member remove`";
         let note = change_waits(Some(&node.name), text);
         forecast.notes.push(Note { kind: NoteKind::Blocked, remedy: remedy.to_owned(), ..note });
         return None;

@@ -54,7 +54,8 @@ pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
 fn archive_all(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast {
     if assessment.observation.members.known().is_some() {
         let text = "the cluster still answers, although all managed nodes are stopped".to_owned();
-        let remedy = "stop the unmanaged member, or remove it with `etcdctl member remove`";
+        let remedy =
+            "stop the unmanaged member, or remove it with `etcd-manager ctl member remove`";
         forecast.notes.push(not_ended(None, NoteKind::Blocked, text, remedy));
         return forecast;
     }

@@ -88,7 +88,7 @@ pub(crate) fn drift(assessment: &Assessment<'_>) -> Vec<Note> {
             member.peer_urls.join(",")
         ),
         remedy: format!(
-            "remove it with `etcdctl member remove {}` if it should not be there",
+            "remove it with `etcd-manager ctl member remove {}` if it should not be there",
             member.id
         ),
     };

@@ -267,7 +267,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Supervise, "backoff-max", Kind::Duration, "`\"30s\"`",
         "Maximum restart delay."),
     key(Table::Supervise, "restart-limit", RESTARTS, "`5`",
-        "This many unexpected exits within `restart-window` are a crash loop. The node is then left stopped, and `status` shows the reason."),
+        "This many unexpected exits within `restart-window` are a crash loop. The node is then restarted only every `backoff-max`, and `status` shows the reason."),
     key(Table::Supervise, "restart-window", Kind::Duration, "`\"10m\"`",
         "The period over which `restart-limit` counts exits."),
     key(Table::Supervise, "stop-timeout", Kind::Duration, "`\"30s\"`",

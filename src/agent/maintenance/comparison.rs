@@ -292,7 +292,7 @@ impl Comparer {
             ))
         } else if is_unexplained {
             Some(format!(
-                "the CORRUPT alarm blocks writes, but no member is outvoted ({evidence}). Once every voter is listed with the same hash, run `etcdctl alarm disarm`"
+                "the CORRUPT alarm blocks writes, but no member is outvoted ({evidence}). Once every voter is listed with the same hash, run `etcd-manager ctl alarm disarm`"
             ))
         } else if self.schedule.is_overdue(Instant::now()) {
             Some(format!(

@@ -386,7 +386,7 @@ pub(super) fn lacks_source(
 pub(crate) fn save_last_copy(node: &str) -> String {
     format!(
         "no member has data on disk, so do not stop {node}. Unless its disk is only unmounted or hidden by another mount, stop all writes, run \
-         `etcdctl snapshot save PATH` against {node} now, then `etcd-manager restore --from-snapshot PATH`"
+         `etcd-manager ctl snapshot save PATH --endpoints URL` with the client URL of {node} now, then `etcd-manager restore --from-snapshot PATH`"
     )
 }
 

@@ -44,7 +44,7 @@ pub fn report_restored_ttls(
                 ));
             }
             reporter.error(&format!(
-                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. To let them expire, pass `--unknown-lease-ttl TIME` to `etcd-manager restore`. After a restore without it, remove each with `etcdctl lease revoke ID`.",
+                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. To let them expire, pass `--unknown-lease-ttl TIME` to `etcd-manager restore`. After a restore without it, remove each with `etcd-manager ctl lease revoke ID`.",
                 shown.join(", ")
             ));
         }

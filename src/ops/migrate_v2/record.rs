@@ -84,7 +84,7 @@ pub(super) async fn remove(cluster: &mut Cluster, prefix: &[u8]) -> Result<(), F
     let delete = DeleteRangeRequest { key: key(prefix), ..DeleteRangeRequest::default() };
     send(cluster, Request::RequestDeleteRange(delete)).await.map_err(|error| {
         Failure::failed(format!(
-            "cannot delete the v3 key {}: {error}. It is no longer needed; remove it with `etcdctl del`",
+            "cannot delete the v3 key {}: {error}. It is no longer needed; remove it with `etcd-manager ctl del`",
             escape(&key(prefix))
         ))
     })

@@ -13,10 +13,10 @@ use crate::{
     reporter::Reporter,
 };
 
-const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every client will be able to read and write all keys. Afterwards, check the users and roles and run `etcdctl auth enable`.";
-const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcdctl user list`.";
+const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every client will be able to read and write all keys. Afterwards, check the users and roles and run `etcd-manager ctl auth enable`.";
+const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcd-manager ctl user list`.";
 const REVERTS: &str = "warning: this restore replaces users, roles and passwords with those of the restored state. Deleted users, revoked permissions and old passwords may become valid again. Afterwards, repeat those changes.";
-const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is an older version. Afterwards, check with `etcdctl user list`.";
+const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is an older version. Afterwards, check with `etcd-manager ctl user list`.";
 
 /// The access control of a cluster or a snapshot. `None` means unknown.
 #[derive(Debug, Clone, Default)]

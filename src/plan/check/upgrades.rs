@@ -149,7 +149,7 @@ pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &CheckInput<'_>) -> Vec
          user added or changed during the upgrade would get an empty password on those members \
          ({TO_3_5})"
     );
-    let remedy = "restrict access to the cluster's ports, run `etcdctl auth disable`, apply, and run `etcdctl auth enable` once all members are upgraded. Change no users in the meantime";
+    let remedy = "restrict access to the cluster's ports, run `etcd-manager ctl auth disable`, apply, and run `etcd-manager ctl auth enable` once all members are upgraded. Change no users in the meantime";
     if has_auth && !is_started { vec![refused(None, text, remedy)] } else { Vec::new() }
 }
 
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(refusals(&fixture), "");
         fixture.observed_mut("n2").has_auth = true;
         let said = refusals(&fixture);
-        assert!(said.contains("empty password") && said.contains("etcdctl auth disable"), "{said}");
+        assert!(said.contains("empty password") && said.contains("ctl auth disable"), "{said}");
         for name in fixture.names() {
             fixture.observed_mut(&name).is_program_ours = true;
         }

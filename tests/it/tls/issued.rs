@@ -159,7 +159,7 @@ fn members_of_3_4_are_not_upgraded_one_by_one_while_certificates_name_users() ->
     }
     managed.write_spec(&spec(Version::V35)?)?;
     let output = managed.run(&["apply"])?;
-    ensure!(output.code == 5 && output.err.contains("etcdctl auth disable"), "{output:?}");
+    ensure!(output.code == 5 && output.err.contains("ctl auth disable"), "{output:?}");
     ensure!(etcdctl(&managed, "root", &["auth", "disable"])?.code == 0, "it is switched off");
     done(&managed, &["apply"])?;
     assert_eq!(managed.status()?["members"][0]["version"], Version::V35.number());
