@@ -1,4 +1,4 @@
-//! Checks the repository conventions. Each failure message states the fix. See docs/internals/testing.md.
+//! Checks the repository conventions. Each failure message states the fix. See CONTRIBUTING.md.
 #![expect(clippy::tests_outside_test_module, reason = "this program contains only tests")]
 
 #[path = "tidy/manual.rs"]
@@ -171,13 +171,16 @@ const TOP_LEVEL: &[&str] = &[
     ".gitignore",
     ".local",
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",
     "README.md",
+    "SECURITY.md",
     "benches",
     "clippy.toml",
     "config",
+    "deny.toml",
     "docs",
     "fuzz",
     "rustfmt.toml",
@@ -607,6 +610,7 @@ fn paths_in_the_documents_exist() {
     let mut faults = Vec::new();
     for document in [
         "README.md",
+        "CONTRIBUTING.md",
         "docs/internals/architecture.md",
         "docs/internals/invariants.md",
         "docs/internals/testing.md",

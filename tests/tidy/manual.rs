@@ -7,6 +7,15 @@ use std::{
 
 use super::{files, none, read, root, short};
 
+/// The pages at the top level. `scripts/package/assemble` installs them with `docs` and `LICENSE`.
+const TOP_PAGES: [&str; 4] = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
+
+fn pages() -> Vec<PathBuf> {
+    let mut all = files("docs", ".md");
+    all.extend(TOP_PAGES.map(|name| root().join(name)));
+    all
+}
+
 /// The lines of a page outside fenced code blocks.
 fn prose(text: &str) -> Vec<&str> {
     let mut is_code = false;
@@ -71,10 +80,8 @@ fn links_and_anchors_are_parsed_as_on_github() {
 
 #[test]
 fn every_link_in_the_manual_resolves() {
-    let mut pages = files("docs", ".md");
-    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
     let mut faults = Vec::new();
-    for page in &pages {
+    for page in &pages() {
         for link in links(&read(page)) {
             let Some(target) = resolve(page, &link) else {
                 faults.push(format!("{}: {link}: no such file", short(page)));
@@ -108,15 +115,16 @@ fn every_page_is_reachable_from_the_index() {
     none(&faults);
 }
 
-/// `scripts/package/assemble` installs all of `docs` and these three files, and nothing else of the repository.
 #[test]
 fn the_manual_links_only_to_files_that_the_packages_install() {
     let top = root().canonicalize().expect("the repository exists");
-    let installed = ["docs", "README.md", "CHANGELOG.md", "LICENSE"].map(|name| top.join(name));
-    let mut pages = files("docs", ".md");
-    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
+    let names = [TOP_PAGES.as_slice(), &["docs", "LICENSE"]].concat();
+    let script = read(&top.join("scripts/package/assemble"));
+    let command = format!("put 644 \"$manual\" {} LICENSE\n", TOP_PAGES.join(" "));
+    assert!(script.contains(&command), "scripts/package/assemble must have: {command}");
+    let installed: Vec<PathBuf> = names.iter().map(|name| top.join(name)).collect();
     let mut faults = Vec::new();
-    for page in &pages {
+    for page in &pages() {
         for link in links(&read(page)) {
             let target = resolve(page, &link);
             if target.is_some_and(|target| !installed.iter().any(|it| target.starts_with(it))) {
