@@ -77,7 +77,8 @@ pub use snapshot::{
 };
 pub use storage_version::check_storage_version;
 pub use store::{
-    Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
+    Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, all_stores_in, cluster_of, stores_at,
+    stores_in,
 };
 pub use upload::{Step, Uploaded, Uploader};
 pub use usage::{

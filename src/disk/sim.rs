@@ -70,7 +70,7 @@ impl SimDisk {
         self.state().faults.fail_sync(nth, fault);
     }
 
-    /// Fails each attempt to open this file. It is still listed.
+    /// Fails each attempt to open this file or to list this directory. Its parent still lists it.
     pub fn fail_open(&self, file: &Path) {
         self.state().faults.unreadable.push(file.to_owned());
     }
@@ -144,6 +144,9 @@ impl Disk for SimDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<DirItem>> {
         let state = self.state();
         state.faults.powered()?;
+        if state.faults.unreadable.iter().any(|path| path == dir) {
+            return Err(Fault::Eio.into());
+        }
         state.tree.list(dir)
     }
 

@@ -209,12 +209,14 @@ impl BackupSetup {
             ),
             (false, _) => ("", "Every host must mount that directory from another machine.\n"),
         };
+        // Only the agents' user can read a directory of backups.
+        let sudo = if StoreUrl::is_meant(&self.destination) { "" } else { "sudo " };
         format!(
             "\nTo survive the loss of all hosts and this machine, keep these elsewhere, such as in a password manager:\n\n  \
              - {key}. It decrypts the backups and any CA stored with them, so never put it on a host\n  \
              - the location {from}{access}\n\n\
              {condition}Once a backup exists, check your copies on any machine:\n\n    \
-             etcd-manager backup verify --from {from} --key-file {key_file}{option}"
+             {sudo}etcd-manager backup verify --from {from} --key-file {key_file}{option}"
         )
     }
 }

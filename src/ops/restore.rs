@@ -15,7 +15,7 @@ mod upload;
 pub(crate) mod v2_keys;
 mod warnings;
 
-use std::{path::PathBuf, time::Duration};
+use std::{io::ErrorKind, path::PathBuf, time::Duration};
 
 use backup::V2Facts;
 use spec::ClusterSpec;
@@ -115,7 +115,13 @@ async fn restore_cluster(
         return Box::pin(rebuild.run(loaded, reporter)).await;
     }
     if arguments.confirm_lost || arguments.ssh.ssh.is_some() {
-        return Err(rebuild::Refusal::NotPending.into());
+        let pki = spec.source.with_file_name("pki");
+        return Err(match environment.disk.list(&pki) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                rebuild::Refusal::PkiDenied(pki.display().to_string()).into()
+            }
+            _ => rebuild::Refusal::NotPending.into(),
+        });
     }
     let is_enrolled = Box::pin(form::enrol(&spec, arguments, environment, reporter)).await?;
     let is_new = !is_enrolled

@@ -24,6 +24,24 @@ pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
     Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
 }
 
+/// Like [`stores_in`], for a caller that selects the latest cluster of a name. It must not take a
+/// predecessor only because the successor's directory is unreadable.
+///
+/// # Errors
+/// Also if a cluster's directory cannot be read, unless only clusters with other names were found.
+pub fn all_stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
+    let found = stores_in(disk, to)?;
+    for item in disk.list(to)?.into_iter().filter(|item| item.is_dir) {
+        let Some(cluster) = cluster_of(&item.name) else { continue };
+        if (found.is_empty() || found.iter().any(|store| store.is_named(cluster)))
+            && let Err(error) = Store::in_dir(disk.clone(), item.path).files()
+        {
+            return Err(io::Error::new(error.kind(), format!("{}: {error}", item.name)));
+        }
+    }
+    Ok(found)
+}
+
 /// Like [`stores_in`], for an object store. Prefixes are selected by name and are not listed. Also
 /// returns a warning about skipped keys.
 pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<(Vec<Store>, Option<String>)> {

@@ -91,6 +91,28 @@ fn a_stored_backup_is_listed_and_unpacks_unchanged() {
 }
 
 #[test]
+fn an_unreadable_directory_is_skipped_only_if_another_cluster_was_found() {
+    let disk = SimDisk::new();
+    let taken = snapshot(&disk);
+    let store = store(&disk);
+    let id = store.put(SNAPSHOT.as_ref(), draft(5, taken), "h1").unwrap().id;
+    let add_unreadable = |name: &str| {
+        let dir = Path::new("/backups").join(name);
+        disk.create_dir_all(&dir).unwrap();
+        disk.fail_open(&dir);
+    };
+    let found = || all_stores_in(&store.disk, "/backups".as_ref()).map(|all| all.len());
+    add_unreadable("lost+found");
+    add_unreadable("other-0123abcd");
+    assert_eq!(found().unwrap(), 1);
+    let successor = format!("{}-0123abcd", cluster_of(store.directory_name()).unwrap());
+    add_unreadable(&successor);
+    assert!(found().unwrap_err().to_string().contains(&successor));
+    store.remove(id).unwrap();
+    assert!(found().is_err(), "the destination must not look empty");
+}
+
+#[test]
 fn flipped_bits_and_truncation_are_detected_and_leave_no_output() {
     damage_is_found(Keyring::default());
     damage_is_found(Keyring::parse(&generate_key().0).unwrap());

@@ -269,11 +269,10 @@ async fn listed_everywhere(
     let reader =
         Reader { cluster: Some(&spec.name), ..Reader::new(backup_source, Some(spec), environment) };
     let is_workstation = is_workstation(spec);
+    let mut unreadable = Vec::new();
     for to in &backup_spec.to {
         if to.exists() {
-            reader
-                .dir(to)
-                .map_or_else(|it| listing.problems.push(it), |it| listing.sources.extend(it));
+            reader.dir(to).map_or_else(|it| unreadable.push(it), |it| listing.sources.extend(it));
         } else if !backup_spec.is_staging && !is_workstation {
             let to = to.display();
             reporter.error(&format!(
@@ -282,6 +281,10 @@ async fn listed_everywhere(
         }
     }
     let has_stores = ask_agents(&mut listing, spec, backup_source, agent, environment).await;
+    // A workstation may mount a directory that only the agents can read.
+    if !is_workstation || listing.sources.is_empty() || !listing.problems.is_empty() {
+        listing.problems.splice(..0, unreadable);
+    }
     for url in backup_spec.stores.iter().filter(|_| !has_stores) {
         match reader.object_store(url, reporter) {
             Ok(found) if found.is_empty() => {
@@ -385,8 +388,10 @@ impl<'a> Reader<'a> {
     }
 
     fn dir(&self, to: &Path) -> Result<Vec<ListedLocation>, Failure> {
-        let found = backup::stores_in(&self.environment.disk, to)
-            .and_then(|all| self.list(all, &mut Vec::new()));
+        // With a spec, the agents list the current cluster too.
+        let find = if self.cluster.is_some() { backup::stores_in } else { backup::all_stores_in };
+        let found =
+            find(&self.environment.disk, to).and_then(|all| self.list(all, &mut Vec::new()));
         found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
     }
 

@@ -61,7 +61,7 @@ pub enum SourceError {
         .0.display()
     )]
     KeyNotAFile(PathBuf),
-    #[error("cannot read {}: {cause}. Check the location and, for an object store, its endpoint, the credentials and the network", location.display())]
+    #[error("cannot read {}: {cause}. {}", location.display(), access_advice(location, cause))]
     Unreadable { location: PathBuf, cause: io::Error },
     #[error(
         "{} has no backups. Pass a destination of the cluster's `[backup]` section to --from",
@@ -98,6 +98,16 @@ pub enum SourceError {
         location.display()
     )]
     AllDamaged { location: PathBuf, cause: String },
+}
+
+fn access_advice(location: &Path, cause: &io::Error) -> String {
+    if cause.kind() != ErrorKind::PermissionDenied || !location.is_dir() {
+        return "Check the location and, for an object store, its endpoint, the credentials and the network".to_owned();
+    }
+    format!(
+        "Only the agents' user can read their backups. Run a drill with sudo. For a rebuild, first run `sudo chown -R \"$USER\" {}`",
+        base::shell::word(&location.to_string_lossy())
+    )
 }
 
 impl From<SourceError> for Failure {
@@ -270,7 +280,7 @@ fn stores(
     let unreadable = |cause| SourceError::Unreadable { location: request.from.to_owned(), cause };
     let Some(url) = request.from.to_str().filter(|from| StoreUrl::is_meant(from)) else {
         let dir = std::path::absolute(request.from).map_err(unreadable)?;
-        return Ok((backup::stores_in(disk, &dir).map_err(unreadable)?, None));
+        return Ok((backup::all_stores_in(disk, &dir).map_err(unreadable)?, None));
     };
     let url = url.parse::<StoreUrl>().map_err(|why| SourceError::InvalidUrl(why.to_string()))?;
     let bucket = Credentials::load(&url, &**disk, request.credentials_file, variables)

@@ -50,6 +50,10 @@ pub(super) enum Refusal {
         "nothing was changed: --ssh and --confirm-lost are for a rebuild, and none is pending. If it has finished, check `etcd-manager status`. To start one, run `etcd-manager init NAME HOST... --from URL --key-file FILE` in an empty directory"
     )]
     NotPending,
+    #[error(
+        "nothing was changed: this user cannot read {0}, which records a pending rebuild. Run `init --from` and `restore` as the same user"
+    )]
+    PkiDenied(String),
     #[error("a rebuild needs the offline key; pass --key-file")]
     NoKey,
     #[error(
@@ -80,7 +84,8 @@ pub(super) enum Refusal {
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
-        let is_usage = matches!(refusal, Refusal::NotPending | Refusal::NoKey);
+        let is_usage =
+            matches!(refusal, Refusal::NotPending | Refusal::PkiDenied(_) | Refusal::NoKey);
         Self::new(if is_usage { USAGE } else { REFUSED }, refusal.to_string())
     }
 }
