@@ -197,6 +197,8 @@ removals() {
     on 3 find /var/lib/etcd-manager/prod -name '*.wal' | grep . || failed "the data on host 3 is lost"
     on 2 systemctl -q is-active etcd-nodes || failed "host 2 has no unit for its nodes"
     expect 0 destroy --confirm prod
+    # Purging the package deletes this file, and leaves the keys.
+    on 2 sh -c 'systemctl stop etcd etcd-manager && rm /etc/etcd-manager/agent.toml'
     for _ in 1 2; do expect 0 uninstall 10.0.0.1 10.0.0.2 --ssh root --yes; done
     uninstalled 1 2
     cmp "$home/backup.key" "$work/1/root/etc/etcd-manager/backup.key" || failed "the backup key is lost"

@@ -1,7 +1,7 @@
 //! Prepares this machine as a host of a cluster, and starts its agent, which then waits to
 //! be enrolled. Every check precedes the first change, and every step can be repeated.
 
-mod config;
+pub(super) mod config;
 mod former;
 pub(super) mod sandbox;
 pub mod system;

@@ -14,9 +14,13 @@ use spec::{
     tls::{HOSTS_DIR, bare},
 };
 
-use super::join::{
-    sandbox::DROP_IN,
-    system::{self, cannot},
+use super::{
+    enrol::tokens::PKI_DIR,
+    join::{
+        config::{RECORD_DIR, STATE_DIR},
+        sandbox::DROP_IN,
+        system::{self, cannot},
+    },
 };
 use crate::{
     environment::{CONFIG_DIR, Environment},
@@ -44,6 +48,9 @@ const PROGRAMS: [&str; 5] = [
 pub(super) struct UninstallRequest {
     /// The directory of the programs.
     pub(super) programs: PathBuf,
+    /// The name under which the operator reaches this host.
+    #[serde(default)]
+    pub(super) host: String,
     /// The UUID of a cluster whose agents confirm that this host is not among them.
     pub(super) outside_of: Option<String>,
     pub(super) is_dry_run: bool,
@@ -109,7 +116,8 @@ pub(super) async fn uninstall(
     let config = Path::new(CONFIG_DIR).join("agent.toml");
     let loaded =
         agent_file::names_a_host(&config).then(|| agent_file::load(&config)).transpose()?;
-    let file = loaded.map(|(file, _)| file);
+    let has_config = loaded.is_some();
+    let file = loaded.map(|(file, _)| file).or_else(|| purged_file(&config, &request.host));
     let lib = request.programs.with_file_name("lib/etcd-manager");
     let programs = PROGRAMS.map(|name| request.programs.join(name));
     let mut deleted: Vec<PathBuf> = file.iter().filter_map(certificate_dir).collect();
@@ -121,11 +129,11 @@ pub(super) async fn uninstall(
         if let Some(file) = &file {
             guard::check_has_left(file, request.outside_of.as_ref(), environment).await?;
         }
-        guard::check_is_unused(file.as_ref(), &deleted, &units).await
+        guard::check_is_unused(file.as_ref().filter(|_| has_config), &deleted, &units).await
     };
     Box::pin(checked).await.map_err(|obstacle| Failure::failed(obstacle.to_string()))?;
 
-    let mut steps = service_steps(&units, file.as_ref().map(|_| &*config), environment);
+    let mut steps = service_steps(&units, has_config.then_some(&*config), environment);
     steps.extend(deleted.into_iter().map(Step::Delete));
     if let Some(own) = file.as_ref().and_then(certificate_dir) {
         let all = own.parent().into_iter().flat_map(list);
@@ -146,6 +154,19 @@ pub(super) async fn uninstall(
         }
     }
     Ok(steps.iter().map(ToString::to_string).collect())
+}
+
+/// The settings that `join` writes, if their directories exist. Purging the package deletes
+/// `agent.toml`, but neither the keys nor the agent's state.
+fn purged_file(config: &Path, host: &str) -> Option<AgentFile> {
+    if !Path::new(STATE_DIR).is_dir() || !Path::new(PKI_DIR).join(HOSTS_DIR).is_dir() {
+        return None;
+    }
+    let host = toml_edit::Value::from(bare(host));
+    let text = format!(
+        "[agent]\nhost = {host}\nstate-dir = '{STATE_DIR}'\nrecord-dir = '{RECORD_DIR}'\n[tls]\ndir = '{PKI_DIR}'\n"
+    );
+    agent_file::parse(config, config, &text).ok().map(|(file, _)| file)
 }
 
 /// The host's own directory of keys, unless `agent.toml` names single files.

@@ -17,6 +17,8 @@ const HEADER: &str = "\
 # Limits on what a spec may use on this host.
 [allow]
 ";
+pub(crate) const STATE_DIR: &str = "/var/lib/etcd-manager/agent";
+pub(crate) const RECORD_DIR: &str = "/var/lib/etcd-manager/nodes";
 const DATA_ROOTS: [&str; 7] = [
     "/var/lib/etcd-manager",
     "/var/lib/etcd",
@@ -77,8 +79,8 @@ pub(super) fn agent_toml(existing: Option<&str>, token: &Token) -> Result<String
         add("agent", "listen", format!("{address}:{}", token.port).into());
     }
     if !has_state_dir {
-        add("agent", "state-dir", "/var/lib/etcd-manager/agent".into());
-        add("agent", "record-dir", "/var/lib/etcd-manager/nodes".into());
+        add("agent", "state-dir", STATE_DIR.into());
+        add("agent", "record-dir", RECORD_DIR.into());
     }
     add("tls", "dir", setup.pki.to_string_lossy().as_ref().into());
     if is_new {

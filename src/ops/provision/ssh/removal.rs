@@ -23,8 +23,7 @@ use crate::{
     reporter::Reporter,
 };
 
-const KEPT: &str =
-    "Data, archives, backups, logs, the files from --copy and the nodes' user are kept.";
+const KEPT: &str = "Data, archives, backups, logs, the backup key, store credentials, the files from --copy and the nodes' user are kept.";
 
 /// The arguments of `uninstall`.
 #[derive(Debug)]
@@ -129,13 +128,14 @@ async fn check(
         !report.agents_lack_quorum() && report.converged && !report.notes.iter().any(is_leaving)
     };
     let outside_of = cluster.filter(is_settled).and_then(|report| report.uuid.clone());
-    let request = UninstallRequest { programs: (&survey.dir).into(), outside_of, is_dry_run: true };
+    let (directory, host) = ((&survey.dir).into(), session.host.clone());
+    let request = UninstallRequest { programs: directory, host, outside_of, is_dry_run: true };
     let manager = &decide::select(&survey, programs)?.manager;
     let prober = Prober::start(session, &survey.dir, Some(manager)).await;
     let mut prober = prober.map_err(|error| error.to_string())?;
     let problem = match ask(&mut prober, &request).await {
         Ok(_) if survey.installed.is_some_and(|it| it.is_packaged) => {
-            "a package owns its programs. Remove the package without purging it, then run this command again to delete the host's keys".to_owned()
+            "a package owns its programs. Remove the package, then run this command again to delete the host's keys".to_owned()
         }
         Ok(steps) => return Ok(Checked { prober, request, steps }),
         Err(problem) => problem,
