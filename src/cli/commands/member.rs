@@ -98,7 +98,7 @@ async fn change(
     if setup.is_outside && !keeps_machine && !how.no_apply {
         Box::pin(check_enrollable(&after.spec, only, agent_options)).await?;
     }
-    Box::pin(set_up_host(setup, how, environment, ui)).await?;
+    Box::pin(set_up_host(setup, keeps_machine, how, environment, ui)).await?;
     if !how.no_apply {
         let plan = planning::plan_of(&after, agent_options, environment).await?;
         if plan.refused || plan.view().is_stuck(edit.name()) {
@@ -136,6 +136,7 @@ async fn check_enrollable(
 /// the cluster gets a token, and the command fails until that host has joined.
 async fn set_up_host(
     setup: Setup<'_>,
+    keeps_machine: bool,
     how: &EditArgs,
     environment: &Environment,
     ui: &mut Ui,
@@ -144,7 +145,7 @@ async fn set_up_host(
         return ssh::prepare(setup, environment, ui).await.map(drop);
     }
     let Some(host) = setup.only else { return Ok(()) };
-    if setup.is_outside {
+    if setup.is_outside && !keeps_machine {
         enrol::invite(setup.spec, host, environment, ui)?;
     }
     if how.no_apply {

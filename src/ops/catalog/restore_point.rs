@@ -127,6 +127,8 @@ pub fn choose_and_read<'a, T>(
     }
 }
 
+const KEY_ADVICE: &str = "Pass the file with its private key to --key-file, or run the command as root on one of the cluster's hosts";
+
 /// Selects a state by what the catalog knows so far, and checks that its key is there.
 pub(crate) fn choose<'a>(
     backups: &'a ClusterBackups,
@@ -147,12 +149,7 @@ pub(crate) fn choose<'a>(
     let Manifest { id, recipients, .. } = point.manifest;
     if let Some(Err(why)) = catalog.sources().first().map(|it| it.store.keyring().opens(recipients))
     {
-        return Err(Failure::new(
-            USAGE,
-            format!(
-                "backup {id} is encrypted: {why}. Pass the file with its private key to --key-file"
-            ),
-        ));
+        return Err(Failure::new(USAGE, format!("backup {id} is encrypted: {why}. {KEY_ADVICE}")));
     }
     Ok(point)
 }
@@ -160,7 +157,7 @@ pub(crate) fn choose<'a>(
 /// The error for files that could not be decrypted, if there are any. They are not damaged, so no other state is offered instead.
 pub fn missing_key(catalog: &Catalog) -> Option<Failure> {
     let fault = catalog.faults().into_iter().find(|fault| fault.needs_key)?;
-    Some(Failure::new(USAGE, format!("{fault}. Pass the file with its private key to --key-file")))
+    Some(Failure::new(USAGE, format!("{fault}. {KEY_ADVICE}")))
 }
 
 fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'a>, Failure> {

@@ -212,7 +212,7 @@ impl<'a> Comparison<'a> {
             let selector = point
                 .map_or_else(RestorePointSelector::latest_restorable, |point| point.selection(now));
             read_keys::locate(cluster_backups, &selector, now)
-                .map_err(|failure| for_option(option, failure))
+                .map_err(|it| if point.is_some() { for_option(option, it) } else { it })
         };
         let until = locate("--until", arguments.until)?;
         let since =
