@@ -25,7 +25,14 @@ pub(crate) fn too_small(assessment: &Assessment<'_>, name: &str) -> Option<Note>
     }
     let quota = quota_bytes(node);
     let sizes = || assessment.observation.nodes.iter().filter_map(|it| Some((it, in_use(it)?)));
-    let ours = || sizes().filter(|(it, _)| it.format() == Some(DataFormat::EtcdNode));
+    let has_format_1 =
+        selects_format_1(&node.environment) || program.is_some_and(Program::is_earlier_build);
+    // The members whose store is at least as large as the new one will be.
+    let ours = || {
+        sizes().filter(|(it, _)| {
+            it.format() == Some(DataFormat::EtcdNode) && (!has_format_1 || runs_format_1(it))
+        })
+    };
     // The new member is no fuller than an existing one, and a full quota must not prevent a repair.
     if ours()
         .filter_map(|(it, _)| assessment.spec.node(&it.name))
@@ -33,8 +40,6 @@ pub(crate) fn too_small(assessment: &Assessment<'_>, name: &str) -> Option<Note>
     {
         return None;
     }
-    let has_format_1 =
-        selects_format_1(&node.environment) || program.is_some_and(Program::is_earlier_build);
     let converted =
         |bytes: u64| bytes.saturating_add(if has_format_1 { bytes } else { bytes / 10 });
     let needed = ours().map(|(_, bytes)| bytes).max();
@@ -59,6 +64,13 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
         Some(Note { kind: NoteKind::Refused, ..exceeded(node, needed, "store format 1")? })
     };
     assessment.spec.nodes.iter().filter_map(refusal).collect()
+}
+
+/// Whether an `etcd-node` member is known to use format 1.
+fn runs_format_1(node: &NodeObservation) -> bool {
+    let program = node.status.known().and_then(|it| Program::parse(&it.version, true));
+    program.is_some_and(Program::is_earlier_build)
+        || matches!(node.process.known(), Some(Process::Running(run)) if selects_format_1(&run.launch.environment))
 }
 
 fn selects_format_1(environment: &BTreeMap<String, String>) -> bool {

@@ -227,6 +227,19 @@ fn a_switch_to_etcd_node_needs_a_quota_that_holds_the_data() {
 }
 
 #[test]
+fn a_member_in_format_2_does_not_vouch_for_the_size_of_format_1() {
+    for (version, is_blocked) in [("3.5.37", true), ("3.5.32", false)] {
+        let mut fixture = with_data(fixture(3, "3.5.33", OURS), 60);
+        runs(&mut fixture, "n1", OURS);
+        version.clone_into(&mut fixture.status("n1").version);
+        fixture.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
+        let plan = fixture.converge();
+        let has_note = plan.notes.iter().any(|it| it.text.contains("may take 120 MiB"));
+        assert_eq!((has_note, plan.steps.is_empty()), (is_blocked, is_blocked), "{plan:?}");
+    }
+}
+
+#[test]
 fn a_full_quota_blocks_a_new_member_only_if_the_others_have_a_larger_one() {
     for (quota_mib, is_blocked) in [(100, false), (50, true)] {
         let mut fixture = with_data(PlanFixture::healthy(3), 101);
