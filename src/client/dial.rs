@@ -5,14 +5,23 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use socket2::{SockRef, TcpKeepalive};
 use tls::{CertificateFiles, ClientSettings, ClientTls, Roots, TlsError, TlsIo};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
+
+/// Ends a long call, such as a defragmentation, whose member's host has lost power. The kernel
+/// answers these probes, so a member that is only busy is not affected.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(10))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(9);
 
 /// Creates a TLS configuration that trusts the CA bundle `authorities` and presents `identity` on
 /// request. The files are reloaded when they change.
@@ -58,10 +67,28 @@ impl tower::Service<Uri> for Dialer {
             let default_port = if tls.is_some() { 443 } else { 80 };
             let port = uri.port_u16().unwrap_or(default_port);
             let io = tls::resolver::connect(&format!("{host}:{port}")).await?;
+            SockRef::from(&io).set_tcp_keepalive(&KEEPALIVE)?;
             Ok(TokioIo::new(match tls {
                 Some(tls) => tls.connect(host, io).await?,
                 None => TlsIo::Plain(io),
             }))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tower::Service as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_host_is_probed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let io = Dialer(None).call(url.parse().unwrap()).await.unwrap().into_inner();
+        let TlsIo::Plain(stream) = io else { panic!("no TLS was configured") };
+        assert!(SockRef::from(&stream).keepalive().unwrap());
     }
 }

@@ -78,7 +78,13 @@ impl Work<'_> {
                 failed.push(error.to_string());
             }
             // Another request may have arrived.
-            self.check_may_continue()?;
+            if let Err(error) = self.check_may_continue() {
+                if failed.is_empty() {
+                    return Err(error);
+                }
+                failed.push(error.to_string());
+                return Err(SpaceError::Incomplete(failed));
+            }
         }
         let left_out = |name| format!("{name} was skipped: it is not running or is a learner");
         failed.extend(self.missing(&members).map(left_out));
