@@ -41,6 +41,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a connected peer may take to report whether it accepts rows.
 const NEGOTIATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Within these limits, a failed transfer is followed by a pause as long as itself.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How often progress is checked.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,6 +80,8 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::M
                 tracing::warn!(peer = %link.id, error = %ErrorChain(&error), "failed to send a snapshot to the peer");
                 counters.failures.add(1);
                 post_failed(&shared, &link, &error);
+                // Raft sends the next one at once, which would keep a nearly full disk full.
+                tokio::time::sleep(started.elapsed().clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)).await;
                 false
             }
         }

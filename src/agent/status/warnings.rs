@@ -102,10 +102,10 @@ fn full(member: &MemberReport) -> Option<String> {
     let (name, free) = (&member.name, member.disk_free_bytes?);
     let copy = member.db_bytes.unwrap_or(0);
     (free < FREE_MIN.max(copy)).then(|| {
+        let size = member.db_bytes.map(|bytes| shown_bytes(bytes) + " ").unwrap_or_default();
         format!(
-            "{name}: low disk space ({} free). Snapshots, defragmentation and recovery need space for a copy of its {} database (docs/guides/change/disks.md)",
-            shown_bytes(free),
-            shown_bytes(copy)
+            "{name}: low disk space ({} free). Snapshots, defragmentation and recovery need space for a copy of its {size}database (docs/guides/change/disks.md)",
+            shown_bytes(free)
         )
     })
 }
