@@ -2,6 +2,7 @@
 //! after the same calls.
 
 mod backups;
+mod node_rollback;
 mod store_format;
 
 use std::{collections::BTreeMap, fs, ops::ControlFlow, path::Path, sync::Arc, time::Duration};

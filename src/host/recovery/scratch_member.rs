@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use base::{limits::scan_time, v2::V2Keys};
+use base::{limits::scan_time, v2::V2Keys, versions::Program};
 use client::{ClientError, KvHash};
 use control::recovery::{Recovery, STOCK_VERSION};
 use disk::{Disk, Open, RealDisk};
@@ -57,6 +57,13 @@ const KEY: &[u8] = b"etcd-manager/recovery";
     "the data holds a CORRUPT alarm, which older agents cannot clear. Upgrade etcd-manager on every host, or restore an earlier backup"
 )]
 struct CorruptAlarm;
+
+/// Whether the `etcd-node` next to the manager is an earlier build, as after a rollback of that
+/// program alone. Its `restore` lacks the newer flags.
+pub(crate) async fn has_earlier_node(host: &Host) -> bool {
+    let program = Binary::InTree.resolve(&host.settings.manager);
+    host.programs.program(None, true, &program).await.is_some_and(Program::is_earlier_build)
+}
 
 /// The paths of a temporary member.
 #[derive(Debug)]
@@ -124,7 +131,10 @@ impl ScratchMember {
     /// Prepares the test of a recovery image. It shares the import of this host's new members, and
     /// leaves the disk to them. A backup's test syncs instead, so that a large write-back does not
     /// stall the running node.
-    pub(crate) fn in_recovery(self, cache_flag: Option<String>) -> Self {
+    pub(crate) async fn in_recovery(self, host: &Host, cache_flag: Option<String>) -> Self {
+        if has_earlier_node(host).await {
+            return self;
+        }
         let restore_flags = cache_flag.into_iter().chain(["--unsafe-no-fsync".to_owned()]);
         Self { restore_flags: restore_flags.collect(), ..self }
     }

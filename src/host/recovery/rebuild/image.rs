@@ -55,8 +55,8 @@ pub(crate) async fn image(
         StoppedMember::Snapshot(path) => {
             // `take` reports an unreadable file.
             let bytes = RealDisk.open(&path, Open::Read).and_then(|file| file.len()).ok();
-            let member =
-                member.in_recovery(bytes.and_then(|it| import_cache::flag(host, choice, it)));
+            let cache = bytes.and_then(|it| import_cache::flag(host, choice, it));
+            let member = member.in_recovery(host, cache).await;
             tokio::task::spawn_blocking(move || {
                 take(&path, &rebuild, &member)
                     .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))

@@ -27,7 +27,9 @@ use crate::{
             import_cache, is_accepted,
             numbering::{self, BUMP},
         },
-        scratch_member::{DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, stock::StockEtcd},
+        scratch_member::{
+            DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, has_earlier_node, stock::StockEtcd,
+        },
     },
     storage::scratch::clear,
 };
@@ -79,7 +81,7 @@ async fn verify(
 ) -> Result<(), RecoveryError> {
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
-    serve(member.in_recovery(cache_flag), rebuild.image.clone()).await?;
+    serve(member.in_recovery(host, cache_flag).await, rebuild.image.clone()).await?;
     host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await?;
     Ok(())
 }
@@ -113,7 +115,8 @@ async fn build(
     let image = fetch(host, name, &rebuild, attempt, choice, desired).await?;
     if !runs_as_seed(host, name, choice)? {
         let member = ScratchMember::new(host, rebuild.verified.clone(), &format!("image-{name}"));
-        serve(member.run_by(stock.clone()).in_recovery(cache_flag.clone()), image.clone()).await?;
+        let member = member.run_by(stock.clone()).in_recovery(host, cache_flag.clone()).await;
+        serve(member, image.clone()).await?;
     }
     let urls: Vec<String> = desired
         .members
@@ -135,7 +138,6 @@ async fn build(
         format!("--initial-advertise-peer-urls={}", own.join(",")),
         format!("--bump-revision={raise}"),
         "--mark-compacted".to_owned(),
-        format!("--store-format-of={}", rebuild.paths.data_dir.display()),
     ];
     arguments
         .extend(rebuild.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
@@ -147,7 +149,10 @@ async fn build(
         arguments.extend(seed.map(|seed| format!("--source-member={seed}"))); // R5
     }
     arguments.extend(abandons_v2_keys(host).then(|| DISCARD_V2_KEYS.to_owned()));
-    arguments.extend(cache_flag);
+    if !has_earlier_node(host).await {
+        arguments.push(format!("--store-format-of={}", rebuild.paths.data_dir.display()));
+        arguments.extend(cache_flag);
+    }
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {

@@ -52,6 +52,11 @@ pub async fn try_backup(
     revision: Revision,
     compacted: i64,
 ) -> io::Result<Restored> {
+    if super::has_earlier_node(host).await {
+        return Err(io::Error::other(
+            "the etcd-node on this host is an earlier build than etcd-manager, and cannot test backups for it. Install the same version of both programs",
+        ));
+    }
     // The socket carries no certificate, and the backup may have other passwords. Only the agent's
     // user can reach it.
     let member = ScratchMember { disables_auth: true, ..ScratchMember::new(host, dir, "backup") };
