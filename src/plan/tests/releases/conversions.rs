@@ -235,7 +235,7 @@ fn a_member_in_format_2_does_not_vouch_for_the_size_of_format_1() {
         fixture.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
         let plan = fixture.converge();
         let has_note = plan.notes.iter().any(|it| it.text.contains("may take 120 MiB"));
-        assert_eq!((has_note, plan.steps.is_empty()), (is_blocked, is_blocked), "{plan:?}");
+        assert_eq!((has_note, plan.is_refused()), (is_blocked, is_blocked), "{plan:?}");
     }
 }
 
