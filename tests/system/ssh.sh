@@ -197,8 +197,6 @@ removals() {
     on 3 find /var/lib/etcd-manager/prod -name '*.wal' | grep . || failed "the data on host 3 is lost"
     on 2 systemctl -q is-active etcd-nodes || failed "host 2 has no unit for its nodes"
     expect 0 destroy --confirm prod
-    # Purging the package deletes this file, and leaves the keys.
-    on 2 sh -c 'systemctl stop etcd etcd-manager && rm /etc/etcd-manager/agent.toml'
     for _ in 1 2; do expect 0 uninstall 10.0.0.1 10.0.0.2 --ssh root --yes; done
     uninstalled 1 2
     cmp "$home/backup.key" "$work/1/root/etc/etcd-manager/backup.key" || failed "the backup key is lost"
@@ -232,6 +230,12 @@ jump() {
     on 9 mv pki old-pki; rm "$home/cluster.toml"
     expect 0 init next 10.0.0.1 10.0.0.2 10.0.0.3
     expect 0 apply --ssh root
+    # Purging the package deletes agent.toml, and leaves the keys. Those of host 3 are in another directory.
+    expect 0 destroy --confirm next
+    on 3 mv /etc/etcd-manager/pki /etc/elsewhere
+    for at in 1 3; do on $at sh -c 'systemctl stop etcd etcd-manager && rm /etc/etcd-manager/agent.toml'; done
+    expect 0 uninstall 10.0.0.1 10.0.0.3 --ssh root --yes; mentions 'keep any private keys'
+    uninstalled 1
     eventually "the tunnels are closed" on 9 sh -c '! pgrep -x ssh'
 }
 

@@ -63,6 +63,8 @@ enum Step {
     Rename(PathBuf),
     /// Reports the keys of another address. They may be another host's, on shared storage.
     Keep(PathBuf),
+    /// Reports that the host's keys could not be located.
+    UnknownKeys,
 }
 
 impl fmt::Display for Step {
@@ -74,6 +76,10 @@ impl fmt::Display for Step {
                 formatter,
                 "keep the private keys in {}; delete them yourself if that was this host's address",
                 path.display()
+            ),
+            Self::UnknownKeys => write!(
+                formatter,
+                "keep any private keys, because agent.toml is missing and they are not in {PKI_DIR}; delete them yourself"
             ),
             Self::Rename(path) => {
                 write!(formatter, "rename {} to *.uninstalled-TIME", path.display())
@@ -91,7 +97,7 @@ impl Step {
         match self {
             Self::Run(words) => system::run(&words.iter().map(String::as_str).collect::<Vec<_>>()),
             Self::Delete(path) => delete(path).map_err(cannot("delete", path)),
-            Self::Keep(_) => Ok(()),
+            Self::Keep(_) | Self::UnknownKeys => Ok(()),
             // It was inside a directory that has just been renamed.
             Self::Rename(path) if !path.exists() => Ok(()),
             Self::Rename(path) => {
@@ -136,6 +142,7 @@ pub(super) async fn uninstall(
     let mut steps = service_steps(&units, has_config.then_some(&*config), environment);
     steps.extend(deleted.into_iter().map(Step::Delete));
     if let Some(own) = file.as_ref().and_then(certificate_dir) {
+        steps.extend((!has_config && !own.exists()).then_some(Step::UnknownKeys));
         let all = own.parent().into_iter().flat_map(list);
         steps.extend(all.filter(|dir| *dir != own && dir.is_dir()).map(Step::Keep));
     }
@@ -156,10 +163,10 @@ pub(super) async fn uninstall(
     Ok(steps.iter().map(ToString::to_string).collect())
 }
 
-/// The settings that `join` writes, if their directories exist. Purging the package deletes
+/// The settings that `join` writes, if its state directory exists. Purging the package deletes
 /// `agent.toml`, but neither the keys nor the agent's state.
 fn purged_file(config: &Path, host: &str) -> Option<AgentFile> {
-    if !Path::new(STATE_DIR).is_dir() || !Path::new(PKI_DIR).join(HOSTS_DIR).is_dir() {
+    if !Path::new(STATE_DIR).is_dir() {
         return None;
     }
     let host = toml_edit::Value::from(bare(host));
