@@ -12,11 +12,11 @@ mod workload;
 
 use std::{env, num::NonZeroUsize, path::PathBuf, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base::{Clock as _, SystemClock};
 use disk::RealDisk;
 
-use crate::harness::{hosts::Programs, note, soak, wait};
+use crate::harness::{note, oracle::Kind, soak, wait};
 use cluster::{Cluster, Progress, WAIT_MAX};
 use growth::Verdict;
 use sampler::{Sampler, Sources};
@@ -30,11 +30,7 @@ const ROUNDS_PER_MINUTE: usize = 2;
 #[test]
 fn no_resource_keeps_growing() -> Result<()> {
     let minutes = minutes()?;
-    let programs = Programs {
-        manager: path("ENDURANCE_PROGRAMS")?.map(|directory| directory.join("etcd-manager")),
-        node: path("ENDURANCE_ETCD")?,
-    };
-    let mut run = Run::start(Cluster::start(programs)?)?;
+    let mut run = Run::start(Cluster::start(server()?)?)?;
     let findings = run.find_growth(minutes);
     run.report()?;
     let findings = findings.inspect_err(|_| note(&run.cluster.log_tails()))?;
@@ -53,11 +49,14 @@ fn minutes() -> Result<usize> {
     Ok(minutes.with_context(context)?.get())
 }
 
-/// The absolute form of the path in an environment variable.
-fn path(variable: &str) -> Result<Option<PathBuf>> {
-    let Some(given) = env::var_os(variable).map(PathBuf::from) else { return Ok(None) };
-    let context = || format!("{variable} is {given:?}; set it to a path that exists");
-    given.canonicalize().map(Some).with_context(context)
+fn server() -> Result<Kind> {
+    let Some(given) = env::var_os("ENDURANCE_ETCD") else { return Ok(Kind::Ours) };
+    match given.to_str() {
+        Some("3.5") => Ok(Kind::Real35),
+        Some("3.6") => Ok(Kind::Real36),
+        Some("3.7") => Ok(Kind::Real37),
+        _ => bail!("ENDURANCE_ETCD is {given:?}; set it to 3.5, 3.6 or 3.7"),
+    }
 }
 
 struct Run {

@@ -1,4 +1,4 @@
-//! etcd clients over mutual TLS: connections, the set-up of authentication, and leadership transfers.
+//! etcd clients over mutual TLS: connections and leadership transfers.
 
 use std::{path::Path, time::Duration};
 
@@ -8,14 +8,7 @@ use tls::{CertificateFiles, ClientTls};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
-use wire::{
-    authpb::{Permission, permission},
-    etcdserverpb::{
-        AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-        AuthUserGrantRoleRequest, MoveLeaderRequest, StatusRequest, auth_client::AuthClient,
-        maintenance_client::MaintenanceClient,
-    },
-};
+use wire::etcdserverpb::{MoveLeaderRequest, StatusRequest, maintenance_client::MaintenanceClient};
 
 use crate::harness::{
     hosts::{Hosts, OPERATOR, joined},
@@ -24,8 +17,8 @@ use crate::harness::{
 
 /// The workload's user, its role, and the common name of its certificate.
 pub(super) const USER: &str = "app";
-pub(super) const PASSWORD: &str = "endurance";
-/// The user may access the keys from this one up to, but excluding, `KEYS_END`.
+pub(super) const PASSWORD: &str = "secret";
+/// The workload uses the keys from this one up to, but excluding, `KEYS_END`.
 pub(super) const KEYS_START: &str = "/app/";
 pub(super) const KEYS_END: &str = "/app0";
 const CALL_MAX: Duration = Duration::from_secs(20);
@@ -72,41 +65,13 @@ pub(super) fn as_root<F: Future<Output = Result<()>>>(
     work: impl FnOnce(Vec<Channel>) -> F + Send + 'static,
 ) -> Result<()> {
     let numbers = hosts.numbers.clone();
-    let connector = Connector::new(&hosts.certificates_of(numbers[0]))?;
+    let connector = Connector::new(&hosts.person("root"))?;
     joined(hosts.network.on(OPERATOR, move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             work(numbers.iter().map(|host| connector.channel(*host)).collect()).await
         })
     }))
-}
-
-/// Creates the users `root` and [`USER`], and enables authentication. Can be repeated after a failure.
-///
-/// # Errors
-/// If a call fails.
-pub(super) async fn enable_auth(nodes: Vec<Channel>) -> Result<()> {
-    let mut auth = AuthClient::new(nodes[0].clone());
-    let unless_exists = |result: Result<(), tonic::Status>| match result {
-        Err(status) if status.message().contains("already exists") => Ok(()),
-        other => other,
-    };
-    for name in ["root", USER] {
-        let (name, password) = (name.to_owned(), PASSWORD.to_owned());
-        let user = AuthUserAddRequest { name: name.clone(), password, ..Default::default() };
-        unless_exists(auth.user_add(user).await.map(drop))?;
-        unless_exists(auth.role_add(AuthRoleAddRequest { name: name.clone() }).await.map(drop))?;
-        auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
-    }
-    let perm = Some(Permission {
-        perm_type: permission::Type::Readwrite.into(),
-        key: KEYS_START.into(),
-        range_end: KEYS_END.into(),
-    });
-    let grant = AuthRoleGrantPermissionRequest { name: USER.to_owned(), perm };
-    auth.role_grant_permission(grant).await?;
-    auth.auth_enable(AuthEnableRequest {}).await?;
-    Ok(())
 }
 
 /// Transfers etcd's leadership to the node that follows the leader in `nodes`.

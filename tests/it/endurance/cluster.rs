@@ -1,21 +1,19 @@
 //! The cluster of the endurance test: its configuration, its processes, and the evidence that it works.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use disk::RealDisk;
 use serde_json::Value;
 
 use super::{
-    clients::{self, PASSWORD, USER},
     probes::{self, AGENT_METRICS_PORT, Metrics, NODE_METRICS_PORT},
     sampler::{Source, Sources},
 };
 use crate::harness::{
-    hosts::{Hosts, OPERATOR, Programs, joined},
+    hosts::{Hosts, OPERATOR, Profile, joined},
     netns,
+    oracle::Kind,
     s3::S3,
-    wait,
 };
 
 /// The limit of every wait. It is generous because other tests share the CPU.
@@ -27,36 +25,26 @@ const SPEC: &str = r#"
 [defaults.flags]
 auto-compaction-retention = "15s"
 snapshot-count = 100
-experimental-snapshot-catchup-entries = 100
+snapshot-catchup-entries = 100
 max-snapshots = 2
 max-wals = 2
 auth-token-ttl = 10
-bcrypt-cost = 4
-listen-metrics-urls = "http://0.0.0.0:{metrics-port}"
 
 [supervise]
-backoff-min = "100ms"
 restart-window = "30s"
 
 [log]
 max-bytes = 65536
 keep = 1
 
-[auth]
-user = "root"
-password-file = "{password-file}"
-
 [space]
-auto = true
 defrag-percent = 10
 defrag-bytes = 65536
 ballast = 1048576
 
 [backup]
-to = ["data/backups", "s3://one"]
-credentials-file = "{credentials-file}"
+to = ["/var/backups/etcd", "s3://one"]
 every = "6s"
-delta-every = "2s"
 keep-deltas = "6s"
 keep-last = 2
 keep-hourly = 0
@@ -78,26 +66,16 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Forms the cluster and enables authentication.
+    /// Forms a cluster with the production profile.
     ///
     /// # Errors
     /// If that fails.
-    pub(super) fn start(programs: Programs) -> Result<Self> {
-        let metrics = format!("metrics = \"0.0.0.0:{AGENT_METRICS_PORT}\"\n");
-        let hosts = Hosts::apart_with_tls(3, programs, metrics)?;
+    pub(super) fn start(server: Kind) -> Result<Self> {
+        let hosts = Hosts::before_apply(Profile { settings: SPEC, ..Profile::of(server) })?;
         let s3 = joined(hosts.network.on(OPERATOR, || S3::start(&netns::address(OPERATOR))))?;
-        let password_file = hosts.spec().with_file_name("password");
-        disk::replace(&RealDisk, &password_file, PASSWORD.as_bytes())?;
-        let spec = SPEC
-            .replace("{metrics-port}", &NODE_METRICS_PORT.to_string())
-            .replace("{password-file}", &password_file.display().to_string())
-            .replace("{credentials-file}", &s3.credentials());
-        hosts.write_managed_spec(&spec)?;
-        hosts.certify(&["issue", USER, "--for", "client"])?;
-        hosts.apply()?;
-        wait::until_blocking(WAIT_MAX, "authentication is enabled", || {
-            clients::as_root(&hosts, clients::enable_auth)
-        })?;
+        let credentials = hosts.install_secret(s3.credentials())?;
+        hosts.set(&format!("[backup]\ncredentials-file = '{credentials}'"))?;
+        hosts.form()?;
         let restarted = hosts.leader()?;
         Ok(Self { hosts, s3, restarted })
     }
@@ -120,18 +98,16 @@ impl Cluster {
         let mut sources = Sources::new();
         for &host in &self.hosts.numbers {
             let status = self.hosts.status_of(host)?;
-            let node = pid(&member(&status, host)?["pid"])?;
-            let (disk, state) = (self.hosts.disk_of(host), self.hosts.state_dir(host));
-            let records = state.with_file_name(format!("agent{host}-records"));
+            let node = pid(&self.member(&status, host)?["pid"])?;
             let of_host = [
                 ("agent", Source::Process(pid(&status["agent"]["pid"])?)),
                 ("shim", Source::Process(probes::status_field(node, "PPid:")?.try_into()?)),
                 ("node", Source::Node { pid: node, host }),
-                ("data dir", Source::Directory(disk.join(format!("n{host}")))),
-                ("node logs", Source::Directory(disk.join("log"))),
-                ("backups", Source::Directory(disk.join("backups"))),
-                ("state dir", Source::Directory(state)),
-                ("records", Source::Directory(records)),
+                ("data dir", Source::Directory(self.hosts.data_dir(host))),
+                ("node logs", Source::Directory(self.log_dir(host))),
+                ("backups", Source::Directory(self.hosts.backup_dir(host))),
+                ("state dir", Source::Directory(self.hosts.state_dir(host))),
+                ("records", Source::Directory(self.hosts.records_dir(host))),
             ];
             sources.extend(of_host.map(|(name, source)| (format!("{name} {host}"), source)));
         }
@@ -154,11 +130,25 @@ impl Cluster {
         Ok(progress)
     }
 
+    /// A host's node in the output of `status`.
+    ///
+    /// # Errors
+    /// If it is not there.
+    pub(super) fn member<'a>(&self, status: &'a Value, host: u8) -> Result<&'a Value> {
+        let mut members = status["members"].as_array().into_iter().flatten();
+        members.find(|member| member["name"] == self.hosts.node(host)).context("no such member")
+    }
+
+    fn log_dir(&self, host: u8) -> PathBuf {
+        self.hosts.data_dir(host).with_file_name("log")
+    }
+
     /// The end of each agent's and each node's log.
     pub(super) fn log_tails(&self) -> String {
         let logs = self.hosts.numbers.iter().flat_map(|&host| {
-            let node =
-                fs::read_to_string(self.hosts.disk_of(host).join(format!("log/n{host}.log")));
+            let node = fs::read_to_string(
+                self.log_dir(host).join(format!("{}.log", self.hosts.node(host))),
+            );
             [("agent", self.hosts.log_of(host)), ("node", node.unwrap_or_default())].map(
                 |(name, log)| {
                     let lines: Vec<&str> = log.lines().collect();
@@ -195,15 +185,6 @@ fn scrape(all: &[u8], stable: &[u8]) -> Result<Progress> {
         }
     }
     Ok(progress)
-}
-
-/// A host's node in the output of `status`.
-///
-/// # Errors
-/// If it is not there.
-pub(super) fn member(status: &Value, host: u8) -> Result<&Value> {
-    let mut members = status["members"].as_array().into_iter().flatten();
-    members.find(|member| member["name"] == format!("n{host}")).context("no such member")
 }
 
 /// A process id in the output of `status`.

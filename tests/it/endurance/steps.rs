@@ -8,7 +8,7 @@ use nix::{
 
 use super::{
     clients,
-    cluster::{Cluster, WAIT_MAX, member, pid},
+    cluster::{Cluster, WAIT_MAX, pid},
 };
 use crate::harness::{
     child::Process,
@@ -77,7 +77,7 @@ pub(super) fn run(cluster: &mut Cluster, step: Step) -> Result<()> {
             cluster.hosts.kill_agent(host);
             cluster.hosts.start_agent(host)
         }
-        Step::RestartNode => command(cluster, &["restart", &format!("n{host}")]),
+        Step::RestartNode => command(cluster, &["restart", &cluster.hosts.node(host)]),
         Step::KillNode => kill_node(cluster, host),
         Step::SuspendLeaderAgent => {
             let leader = cluster.hosts.leader()?;
@@ -104,13 +104,15 @@ fn command(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
 fn abandon_streams(cluster: &Cluster, host: u8) -> Result<()> {
     // The log of another host's node passes through two agents.
     let other = cluster.stable_hosts().find(|other| *other != host).context("no other host")?;
-    let (node, agent) = (format!("n{other}"), agent(cluster, host));
+    let (node, agent) = (cluster.hosts.node(other), agent(cluster, host));
     for command in [&["events"][..], &["logs", &node]] {
         let arguments = [command, &["--follow", "--agent", &agent]].concat();
-        let arguments = cluster.hosts.with_certificate(&arguments);
+        let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
+        let contexts = cluster.hosts.contexts_of(OPERATOR).display().to_string();
+        let variables = [("ETCD_MANAGER_CONTEXTS".to_owned(), contexts)];
         let directory = tempfile::tempdir()?;
         let (program, log) = (cluster.hosts.manager(), directory.path().join("output"));
-        let start = move || Process::start(&program, &arguments, &[], &log);
+        let start = move || Process::start(&program, &arguments, &variables, &log);
         let mut follower = joined(cluster.hosts.network.on(OPERATOR, start))?;
         wait::until_blocking(WAIT_MAX, "the command prints", || {
             if follower.log().is_empty() { Err(command) } else { Ok(()) }
@@ -136,7 +138,7 @@ fn await_leader_other_than(cluster: &Cluster, previous: u8) -> Result<()> {
 fn kill_node(cluster: &Cluster, host: u8) -> Result<()> {
     let healthy_node = || {
         let status = cluster.hosts.status_of(host)?;
-        let node = member(&status, host)?;
+        let node = cluster.member(&status, host)?;
         ensure!(node["health"] == "healthy", "{node}");
         pid(&node["pid"])
     };

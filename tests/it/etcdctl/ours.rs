@@ -31,7 +31,7 @@ status() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ] || { echo "status
 "#;
 
 pub(crate) fn program() -> PathBuf {
-    PathBuf::from(env!("CARGO_BIN_EXE_etcdctl"))
+    oracle::under_test(env!("CARGO_BIN_EXE_etcdctl"))
 }
 
 /// Runs scripts in one directory, with a chosen `etcdctl` in the PATH.

@@ -33,7 +33,6 @@ use super::{child::Process, manager, netns, netns::Network, phrases, wait};
 pub(crate) use builds::Build;
 pub(crate) use load::Load;
 pub(crate) use production::Profile;
-pub(crate) use programs::Programs;
 
 /// The operator's machine.
 pub(crate) const OPERATOR: u8 = 100;
@@ -85,8 +84,6 @@ pub(crate) struct Hosts {
     are_apart: bool,
     /// Replaces the `etcd-manager` under test.
     manager: Option<PathBuf>,
-    /// Further lines for `[agent]` of each `agent.toml`.
-    agent_keys: String,
     /// `None` for the fixtures that are not the production profile.
     production: Option<production::Production>,
 }
@@ -162,7 +159,6 @@ impl Hosts {
             listens: BTreeMap::new(),
             are_apart: false,
             manager: None,
-            agent_keys: String::new(),
             production: None,
         })
     }
@@ -293,7 +289,7 @@ impl Hosts {
             self.host(number),
             self.state_dir(number).display()
         );
-        let mut own = self.agent_keys.clone();
+        let mut own = String::new();
         if let Some(listen) = self.listens.get(&number) {
             writeln!(own, "listen = \"{listen}\"")?;
         }

@@ -37,14 +37,23 @@ impl Kind {
 /// If that reference version is unavailable.
 pub(crate) fn server(kind: Kind) -> Result<PathBuf> {
     match kind.version() {
-        None => Ok(PathBuf::from(env!("CARGO_BIN_EXE_etcd-node"))),
+        None => Ok(under_test(env!("CARGO_BIN_EXE_etcd-node"))),
         Some(version) => tool(version, "etcd"),
     }
 }
 
 /// The path of `etcd-manager`.
 pub(crate) fn manager() -> PathBuf {
-    PathBuf::from(env!("CARGO_BIN_EXE_etcd-manager"))
+    under_test(env!("CARGO_BIN_EXE_etcd-manager"))
+}
+
+/// A program that cargo built, or its namesake in the directory `PROGRAMS_DIR`.
+pub(crate) fn under_test(built: &str) -> PathBuf {
+    let built = PathBuf::from(built);
+    match (std::env::var_os("PROGRAMS_DIR"), built.file_name()) {
+        (Some(directory), Some(name)) => PathBuf::from(directory).join(name),
+        _ => built,
+    }
 }
 
 /// A program of stock etcd: `etcd`, `etcdctl` or, from 3.5 on, `etcdutl`.

@@ -14,7 +14,7 @@ use nix::{
 use crate::{
     harness::{
         child::Process,
-        hosts::{Hosts, OPERATOR, Programs},
+        hosts::{Hosts, OPERATOR},
         netns,
         oracle::{self, Kind},
         safety::ensure_safety,
@@ -121,7 +121,7 @@ fn restore(
 
 #[test]
 fn soak_the_api_server_follows_external_etcd_through_a_leader_kill_and_restores() -> Result<()> {
-    let hosts = Hosts::apart_with_tls(3, Programs { manager: None, node: None }, String::new())?;
+    let hosts = Hosts::apart_with_tls(3, None)?;
     let plane = ControlPlane::new(&hosts)?;
     for host in &hosts.numbers {
         // The package creates this user.

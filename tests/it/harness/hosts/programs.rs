@@ -7,29 +7,14 @@ use anyhow::Result;
 use super::Hosts;
 use crate::harness::oracle;
 
-/// Replacements for the programs under test.
-#[derive(Debug)]
-pub(crate) struct Programs {
-    /// The `etcd-manager` of all hosts and of the operator. Its `etcd-node` is in the same directory.
-    pub(crate) manager: Option<PathBuf>,
-    /// A stock etcd to run instead of `etcd-node`.
-    pub(crate) node: Option<PathBuf>,
-}
-
 impl Hosts {
-    /// Hosts as in [`Hosts::apart`], with certificates and running agents. `agent_keys` is added to each `[agent]` table.
+    /// Hosts as in [`Hosts::apart`], with certificates and running agents. Without a `binary`, they run `etcd-node`.
     ///
     /// # Errors
     /// As [`Hosts::plaintext`].
-    pub(crate) fn apart_with_tls(
-        count: u8,
-        programs: Programs,
-        agent_keys: String,
-    ) -> Result<Self> {
+    pub(crate) fn apart_with_tls(count: u8, binary: Option<PathBuf>) -> Result<Self> {
         let mut hosts = Self::apart(count, 0)?;
-        hosts.manager = programs.manager;
-        hosts.binary = programs.node;
-        hosts.agent_keys = agent_keys;
+        hosts.binary = binary;
         hosts.certified("")
     }
 

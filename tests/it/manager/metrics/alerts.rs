@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{prometheus::Prometheus, queries::ensure_answered};
 use crate::harness::{
-    hosts::{Hosts, OPERATOR, Programs, joined},
+    hosts::{Hosts, OPERATOR, joined},
     note,
     oracle::{self, Kind, Version},
     s3::S3,
@@ -35,8 +35,7 @@ struct Monitored {
 impl Monitored {
     /// A cluster with TLS, and backups on each host's own disk.
     fn new(kind: Kind) -> Result<Self> {
-        let programs = Programs { manager: None, node: Some(oracle::server(kind)?) };
-        let hosts = Hosts::apart_with_tls(3, programs, String::new())?;
+        let hosts = Hosts::apart_with_tls(3, Some(oracle::server(kind)?))?;
         hosts
             .write_managed_spec(&format!("restrict-peers = true\n{SPEC}to = \"data/backups\"\n"))?;
         Self::of(hosts)
