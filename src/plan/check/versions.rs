@@ -110,7 +110,8 @@ pub(crate) fn no_program_starts_on_the_other_format(case: &CheckInput<'_>) -> Ve
         // An older agent does not report the format, so the path of the binary must do.
         let desired = case.spec.node(name)?;
         let crosses = if *running? == in_tree {
-            !node.next_program()?.is_ours
+            // The oldest agents do not report that a program is `etcd-node`.
+            desired.binary != Binary::InTree && !node.next_program()?.is_ours
         } else {
             // Another host may have `etcd-node` in another directory.
             desired.binary == Binary::InTree && running?.file_name() != in_tree.file_name()
