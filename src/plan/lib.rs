@@ -37,6 +37,7 @@ mod relocate;
 pub mod render;
 mod restart;
 mod route;
+mod store_format;
 mod switch;
 mod table;
 mod tls;

@@ -1,8 +1,6 @@
 //! Checks that the cluster's data fits the space quota of a new or converted `etcd-node` member, or of
 //! one that returns to store format 1. One member that exceeds its quota stops all writes.
 
-use std::collections::BTreeMap;
-
 use base::{limits::QUOTA_BACKEND_BYTES_DEFAULT, versions::Program};
 use spec::{Binary, NodeSpec};
 
@@ -11,6 +9,7 @@ use crate::{
     assessment::Assessment,
     observation::{DataFormat, NodeObservation, Process, Role},
     release::note,
+    store_format::{runs_format_1, selects_format_1},
 };
 
 const MIB: u64 = 1024 * 1024;
@@ -64,17 +63,6 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
         Some(Note { kind: NoteKind::Refused, ..exceeded(node, needed, "store format 1")? })
     };
     assessment.spec.nodes.iter().filter_map(refusal).collect()
-}
-
-/// Whether an `etcd-node` member is known to use format 1.
-fn runs_format_1(node: &NodeObservation) -> bool {
-    let program = node.status.known().and_then(|it| Program::parse(&it.version, true));
-    program.is_some_and(Program::is_earlier_build)
-        || matches!(node.process.known(), Some(Process::Running(run)) if selects_format_1(&run.launch.environment))
-}
-
-fn selects_format_1(environment: &BTreeMap<String, String>) -> bool {
-    environment.get("EM_STORE_FORMAT").is_some_and(|it| it == "1")
 }
 
 /// The note for a node whose quota cannot hold the bytes that its data needs in `format`.

@@ -271,3 +271,24 @@ fn a_return_to_store_format_1_needs_a_quota_of_twice_the_data() {
     }
     assert!(!planned(&full).is_empty());
 }
+
+#[test]
+fn an_earlier_build_is_not_started_on_store_format_2() {
+    let returning = |format: Option<&str>| {
+        let mut fixture = fixture(3, OURS, OURS);
+        fixture.status("n2").version = "3.5.37".to_owned();
+        let observed = fixture.observed_mut("n2");
+        (observed.program, observed.is_program_ours) = (Fact::Known("3.5.32".to_owned()), true);
+        if let Fact::Known(crate::Process::Running(run)) = &mut observed.process {
+            let variable = format.map(|it| ("EM_STORE_FORMAT".to_owned(), it.to_owned()));
+            run.launch.environment.extend(variable);
+        }
+        fixture
+    };
+    assert_refused(&returning(Some("2")), "its store has format 2");
+    for (format, warns) in [(None, true), (Some("1"), false)] {
+        let plan = returning(format).converge();
+        assert!(!plan.is_refused(), "{plan:?}");
+        assert_eq!(plan.notes_of(NoteKind::Drift).contains("may have format 2"), warns);
+    }
+}
