@@ -354,6 +354,12 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if let Some(action) = actions.iter().find(|action| action.contains("--trust-records")) {
         return Err(Failure::new(REFUSED, format!("nothing was changed. To recover, {action}")));
     }
+    // Every host has answered, so the obstacle is on one of them, such as a full disk.
+    if actions.is_empty() {
+        let text = "nothing was changed: recovery is not possible now. Correct the cause that the \
+                    plan shows, and run this command again";
+        return Err(Failure::new(REFUSED, text));
+    }
     let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
                 permanently off, pass `--confirm-lost HOST`. If no member has usable data, run \
                 `etcd-manager restore`";
