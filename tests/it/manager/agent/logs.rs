@@ -36,7 +36,7 @@ fn follow_continues_across_rotation_and_restart() -> Result<()> {
     managed.write_spec(&format!(
         "[defaults]\nbinary = \"{binary}\"\n[log]\nmax-bytes = 65536\nkeep = 9\n"
     ))?;
-    let arguments = ["logs", "n1", "-f", "--file"].map(str::to_owned).to_vec();
+    let arguments = ["logs", "n1", "-f", "-n", "2000", "--file"].map(str::to_owned).to_vec();
     let arguments = [arguments, vec![managed.spec().display().to_string()]].concat();
     let output = managed.root().join("followed");
     // Start following before the log exists.
