@@ -121,10 +121,14 @@ impl NodeCondition {
             let listed = listed(node, own, history, &observation.members);
             return Self { record, run, dir, listed, health_state };
         };
+        let dir = dir(observed, own, formed_before(&node.name, history));
+        // A learner may start with other settings than the spec's, and has yet to create its data.
+        let is_joining = (record, dir) == (LineageState::Formed, DirState::Empty)
+            && matches!(observed.process, Fact::Known(Process::Starting(_)));
         Self {
             record,
-            run: run(observed, desired),
-            dir: dir(observed, own, formed_before(&node.name, history)),
+            run: if is_joining { ProcessState::Starting } else { run(observed, desired) },
+            dir,
             listed: listed(node, own, history, &observation.members),
             health_state: health_state(&observed.health),
         }

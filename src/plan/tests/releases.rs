@@ -122,6 +122,20 @@ fn a_member_that_is_lost_during_a_downgrade_rejoins_on_the_current_release() {
 }
 
 #[test]
+fn a_learner_that_starts_on_the_current_release_has_not_lost_its_data() {
+    let mut fixture = fixture(3, "3.6.14", "3.5.33");
+    fixture.make_unhealthy("n3", "it is starting");
+    fixture.history.nodes.get_mut("n3").unwrap().formed = None;
+    let observed = fixture.observed_mut("n3");
+    observed.data_dir = Fact::Known(crate::DataDir::Empty);
+    if let Some(Process::Running(run)) = observed.process.known().cloned() {
+        observed.process = Fact::Known(Process::Starting(run));
+    }
+    let plan = fixture.converge();
+    assert!(!plan.notes_of(NoteKind::Blocked).contains("removed or emptied"), "{plan:?}");
+}
+
+#[test]
 fn editing_back_cancels_a_downgrade() {
     let mut fixture = fixture(3, "3.6.14", "3.6.14");
     enable(&mut fixture, "3.5.0");
