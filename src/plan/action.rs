@@ -48,7 +48,7 @@ pub enum Action {
         soak_ms: Option<u64>,
     },
     /// Restarts the node with the spec's settings, without waiting for it and without a rollback.
-    /// Used only while the cluster has no quorum.
+    /// Used only while the cluster has no quorum, or for a learner that is not healthy.
     Relaunch { node: String, changes: Vec<LaunchChange> },
     /// Stops the node, moves its data without deleting any (R4), starts it and waits until it has
     /// caught up. On failure, moves the data back, restarts the node there and fails the step.

@@ -31,6 +31,8 @@ const KEYS: u32 = 30;
 const AUTO: &str = "[recovery]\nmode = \"auto\"\n";
 /// Stock etcd is recovered automatically only if any loss is accepted.
 const AUTO_ANY: &str = "[recovery]\nmode = \"auto\"\nmax-loss = \"any\"\n";
+const BAD_SETTING: &str =
+    "[defaults.flags]\nauth-token = \"jwt,priv-key=/etc/etcd/missing.key,sign-method=RS256\"";
 const RECOVER: [&str; 6] = ["recover", "--yes", "--accept-loss", "any", "--timeout", "120s"];
 
 fn cluster(server: Kind, settings: &str) -> Result<Hosts> {
@@ -102,11 +104,24 @@ fn soak_with_the_boot_check_a_restore_after_a_power_failure_needs_a_confirmation
     all_serve(&hosts).map(drop)
 }
 
+#[test]
+fn soak_a_learner_that_a_bad_setting_stops_joins_with_the_corrected_spec() -> Result<()> {
+    for server in [Kind::Ours, Kind::Real35] {
+        let hosts = cluster(server, "")?;
+        strike(&hosts, &[17], wipe)?;
+        hosts.set(BAD_SETTING)?;
+        let failed = hosts.run(&["apply", "--yes", "--timeout", "60s"])?;
+        ensure!(failed.code == 1 && failed.out.contains("as a learner"), "{failed:?}");
+        hosts.write_spec("")?;
+        hosts.succeed(&["apply", "--yes", "--timeout", "90s"])?;
+        all_serve(&hosts)?;
+    }
+    Ok(())
+}
+
 fn repairs_ignore_a_rolled_back_setting(server: Kind) -> Result<()> {
     let hosts = cluster(server, AUTO_ANY)?;
-    hosts.set(
-        "[defaults.flags]\nauth-token = \"jwt,priv-key=/etc/etcd/missing.key,sign-method=RS256\"",
-    )?;
+    hosts.set(BAD_SETTING)?;
     let failed = hosts.run(&["apply"])?;
     let before = all_serve(&hosts)?;
     ensure!(failed.code == 1 && before["last"]["rolled_back"].is_string(), "{failed:?}");
