@@ -131,6 +131,7 @@ pub(crate) async fn run(
         register_and_update(&mut agent, &mut report, file, environment, ui).await;
         report
     };
+    locate_spec_file(&mut report);
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
     let view = StatusView {
         is_wide: status.wide,
@@ -149,6 +150,15 @@ pub(crate) async fn run(
     }
     ui.print(&agent::status_table(&report, &view));
     Ok(Outcome::Done)
+}
+
+/// Says where to follow advice that names a spec file of another machine.
+fn locate_spec_file(report: &mut StatusReport) {
+    let (Some(advice), Some(file)) = (&mut report.advice, &report.spec_source) else { return };
+    let names_file = advice.command.as_ref().unwrap_or(&advice.text).contains(file);
+    if names_file && !Path::new(file).exists() {
+        advice.text.push_str(". Use the workstation, because this machine lacks the spec file");
+    }
 }
 
 /// Corrects the advice to run `start` if a node has no data to start with.

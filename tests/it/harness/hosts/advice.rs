@@ -40,7 +40,9 @@ impl Hosts {
             let command = advice["command"].as_str().with_context(|| format!("{status:#}"))?;
             let words: Vec<&str> = command.split(' ').skip(1).collect();
             let (dry_run, real_run) = variants(&words);
-            let is_remote = advice["text"].to_string().contains("workstation");
+            // The status came from the workstation, which has the spec file.
+            let is_remote =
+                advice["text"].to_string().contains("workstation") || words[0] == "apply";
             let machine = if is_remote { OPERATOR } else { number };
             let predicted = self.run_at(machine, &dry_run)?;
             ensure!(predicted.code == 0, "{dry_run:?}: {predicted:?}\n{status:#}");
