@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use super::{SOON, flags};
 use crate::harness::{
-    hosts::{Hosts, Load, Profile},
+    hosts::{Build, Hosts, Load, Profile},
     note,
     oracle::Kind,
     soak, wait,
@@ -24,11 +24,13 @@ pub(super) type Change = (&'static str, fn(&mut Hosts) -> Result<()>);
 /// A cycle: each change starts from the result of the previous one.
 const CHANGES: [Change; 5] = [
     ("replace", |hosts| {
+        reinstall_if_removed(hosts, 18)?;
         hosts.numbers = vec![15, 16, 18];
         hosts.write_spec(&flags(5000))
     }),
     ("flags", |hosts| hosts.write_spec(&flags(6000))),
     ("grow", |hosts| {
+        reinstall_if_removed(hosts, 17)?;
         hosts.numbers = vec![15, 16, 17, 18];
         hosts.write_spec(&flags(6000))
     }),
@@ -42,6 +44,15 @@ const CHANGES: [Change; 5] = [
         hosts.write_spec(&flags(5000))
     }),
 ];
+
+/// The certificates of a removed host are revoked, so it must join again before it returns.
+fn reinstall_if_removed(hosts: &mut Hosts, number: u8) -> Result<()> {
+    if hosts.certificates_of(number).exists() {
+        hosts.erase(number)?;
+        hosts.join(number, Build::This)?;
+    }
+    Ok(())
+}
 
 /// The current leader agent's host, according to any live agent.
 fn leader_now(hosts: &Hosts) -> Result<u8> {
