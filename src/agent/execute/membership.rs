@@ -7,7 +7,7 @@ use base::{ErrorChain, MemberId};
 use client::{ClientError, ClientOptions, Member};
 use control::{Entry, Task};
 use host::MembershipClient;
-use plan::{Fact, NodeObservation};
+use plan::{Fact, NodeObservation, Process};
 use spec::INCARNATION_FIRST;
 use tokio::time::Instant;
 
@@ -65,6 +65,13 @@ impl Step<'_> {
             launch = plan::spec_for_learner(self.spec, &observation, node).and_then(|spec| {
                 Some(spec::launch(&spec, spec.node(node)?, lineage, &observation.manager))
             });
+            // Otherwise its supervisor could get in first, with the settings that failed.
+            if let Some(
+                Process::Starting(_) | Process::BackingOff { .. } | Process::CrashLoop { .. },
+            ) = observation.node(node).and_then(|it| it.process.known())
+            {
+                self.run_task(node, Task::Stop { for_good: false }).await?;
+            }
         }
         self.start(node, None, launch).await
     }
