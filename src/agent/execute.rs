@@ -30,6 +30,9 @@ use crate::{
 pub(crate) const RESUMED_MAX: Duration = Duration::from_secs(300);
 /// Poll interval while waiting for a node.
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
+/// How long a member may take to serve although most voters are lost. It can if it was forced into a
+/// new cluster by hand.
+const ALONE_MAX: Duration = Duration::from_secs(5);
 /// While a node is awaited, the cluster commits an entry this often.
 const ENTRY_PAUSE: Duration = Duration::from_secs(5);
 /// Time limit for starting a node, excluding [`TASK_MARGIN`].
@@ -290,7 +293,14 @@ impl Step<'_> {
             if waiting.is_empty() {
                 return Ok(format!("healthy after {:.1} s", started.elapsed().as_secs_f64()));
             }
-            if let Some(grounds) = lost_majority(&self.cluster.control.state(), &observation) {
+            let is_starting = |name: &String| {
+                let process = observation.node(name).and_then(|node| node.process.known());
+                matches!(process, Some(plan::Process::Starting(_)))
+            };
+            let may_serve_alone = started.elapsed() < ALONE_MAX && nodes.iter().any(is_starting);
+            if let Some(grounds) = lost_majority(&self.cluster.control.state(), &observation)
+                && !may_serve_alone
+            {
                 return Err(StepError::QuorumLost(grounds.to_string()));
             }
             let waiting = waiting.join("; ");
