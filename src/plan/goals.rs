@@ -12,7 +12,7 @@ use crate::{
     condition::{DirState, HealthState, LineageState, ProcessState},
     conversion, downgrade,
     forecast::Forecast,
-    membership,
+    learner, membership,
     observation::{Fact, Process},
     outage, peer_urls, preconditions, quota, relocate, restart, store_format, switch,
     table::{BlockReason, NodeDecision, WaitReason},
@@ -58,7 +58,7 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
         return forecast;
     }
     let relaunched = outage::relaunch(assessment, &mut forecast);
-    change::relaunch_learners(assessment, &mut forecast);
+    learner::relaunch(assessment, &mut forecast);
     let nodes: Vec<&NodeSpec> = assessment.spec.nodes.iter().collect();
     let starting = start_stopped(assessment, &mut forecast, &nodes);
     let awaited = relaunched.map(|nodes| await_healthy(&mut forecast, [nodes, starting].concat()));

@@ -24,6 +24,7 @@ mod downgrade;
 mod etcd_version;
 mod forecast;
 mod goals;
+mod learner;
 mod membership;
 mod mixed;
 mod observation;

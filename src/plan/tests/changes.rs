@@ -263,7 +263,6 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     let plan = fixture.converge();
     assert_eq!(steps(&plan)[0], "promote n3 to a voter");
     assert!(plan.has(NoteKind::Wait), "{plan:?}");
-    // Its settings may be what keeps it from catching up.
     fixture.edit("snapshot-count", "77");
     let corrected = steps(&fixture.converge());
     assert_eq!(corrected[..2], ["restart n3 without waiting for it", "promote n3 to a voter"]);

@@ -111,7 +111,7 @@ fn soak_a_learner_that_a_bad_setting_stops_joins_with_the_corrected_spec() -> Re
         strike(&hosts, &[17], wipe)?;
         hosts.set(BAD_SETTING)?;
         let failed = hosts.run(&["apply", "--yes", "--timeout", "60s"])?;
-        ensure!(failed.code == 1 && failed.out.contains("as a learner"), "{failed:?}");
+        ensure!(failed.code == 1 && hosts.status_of(15)?["quorum"]["voters"] == 2, "{failed:?}");
         hosts.write_spec("")?;
         hosts.succeed(&["apply", "--yes", "--timeout", "90s"])?;
         all_serve(&hosts)?;
