@@ -70,7 +70,8 @@ pub(super) fn change(
     let revision =
         1 + hosts.status_of(leader_now(hosts)?)?["spec_revision"].as_u64().context("revision")?;
     edit(hosts)?;
-    let apply = hosts.run_in_background(&["apply", "cluster.toml", "--timeout", "150s"]);
+    let command = ["apply", "cluster.toml", "--timeout", "150s"];
+    let mut apply = hosts.run_in_background(&command);
     let mut ended = 0;
     for _ in 0..ends {
         let leader = leader_now(hosts)?;
@@ -79,6 +80,10 @@ pub(super) fn change(
         let over =
             wait::until_blocking(SOON * 2, "the agent exits, or the change is complete", || {
                 let is_over = hosts.is_dead(leader) || hosts.is_through(revision)?;
+                // The previous leader may have been killed before it recorded the spec.
+                if !is_over && ended > 0 && apply.is_finished() {
+                    apply = hosts.run_in_background(&command);
+                }
                 ensure!(is_over, "{name}: {leader} lives");
                 Ok::<_, anyhow::Error>(())
             });
