@@ -144,6 +144,11 @@ pub(crate) async fn preview(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let (prepared, plan) = plan_with_hosts(loaded, setup, environment, ui).await?;
+    if plan.is_some()
+        && let Some(mut agent) = connect::find_agent(&loaded.spec, setup.agent_options).await
+    {
+        confirm::warn_if_outdated(&mut agent, loaded, ui).await;
+    }
     let shown = match (setup.output, &plan) {
         (Output::Text, Some(plan)) => plan.text_for(ui),
         (Output::Text, None) => NOT_PLANNED.to_owned(),

@@ -1,5 +1,5 @@
 //! Shows the plan of a dangerous change on a terminal, and asks before it is sent. Without a
-//! terminal, and with `--yes`, the only output is a warning from `stop`.
+//! terminal, and with `--yes`, it only warns of an outdated spec or an outage.
 
 mod dangers;
 
@@ -33,6 +33,7 @@ pub(crate) async fn before_apply(
     ui: &mut Ui,
 ) -> Result<Option<u64>, Failure> {
     if !asks(ui) {
+        warn_if_outdated(agent, loaded, ui).await;
         return Ok(None);
     }
     if let Some((digest, revision)) = &ui.confirmed_spec
@@ -62,6 +63,20 @@ pub(crate) async fn before_apply(
     ask(&loaded.spec.name, &dangers, ui)?;
     ui.confirmed_spec = Some((loaded.digest.clone(), applied.revision));
     Ok(Some(applied.revision))
+}
+
+/// Warns if a spec would undo a later revision, such as a colleague's change.
+pub(crate) async fn warn_if_outdated(
+    agent: &mut AgentClient<Channel>,
+    loaded: &Loaded,
+    ui: &mut Ui,
+) {
+    if ui.edited_spec.as_ref() != Some(&loaded.digest)
+        && let Ok(Ok(Some(applied))) = timeout(WARNING_MAX, connect::applied_spec(agent, "")).await
+        && let Some(danger) = dangers::outdated(&applied, &loaded.text)
+    {
+        ui.error(&format!("warning: this {danger}"));
+    }
 }
 
 /// Asks the question of [`before_apply`] early, before an edit is written to the spec file.

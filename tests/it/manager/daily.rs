@@ -109,7 +109,11 @@ fn dangerous_changes_ask_on_a_terminal_and_nowhere_else() -> Result<()> {
     let status = managed.status()?;
     assert_eq!((pids(&status)?, &status["spec_revision"]), (before, &Value::from(2)));
 
-    managed.ended(&["apply"], 0)?;
+    for (command, warns) in [("plan", true), ("apply", true), ("plan", false), ("apply", false)] {
+        let output = managed.run(&[command])?;
+        let has_warned = output.err.contains(phrases::agent::EARLIER_REVISION);
+        ensure!(output.code == 0 && has_warned == warns, "{command}: {output:?}");
+    }
     accepted(&managed, &["member", "remove", "n3"], 1)?;
     ensure!(!managed.ended(&["stop", "n9"], 2)?.contains("n3"), "a removed node is not listed");
     accepted(&managed, &["stop", "--yes"], 0)?;

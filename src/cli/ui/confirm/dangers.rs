@@ -9,14 +9,7 @@ use wire::agentpb::SpecResponse;
 /// One phrase for each dangerous effect of replacing `applied` with `next`.
 pub(crate) fn dangers(applied: &SpecResponse, next: &Loaded, plan_json: &str) -> Vec<String> {
     let current = spec::parse(applied.source.as_ref(), &applied.text).ok().map(|it| it.spec);
-    let mut found = Vec::new();
-    if let Some(older) = older_revision(applied, &next.text) {
-        found.push(format!(
-            "applies a spec that is based on revision {older}, undoing changes of the current \
-             revision {} (compare it with `etcd-manager spec`)",
-            applied.revision
-        ));
-    }
+    let mut found = Vec::from_iter(outdated(applied, &next.text));
     for node in removed(current.as_ref(), &next.spec, plan_json) {
         let verb = if next.spec.node(&node).is_some() { "replaces" } else { "removes" };
         found.push(format!("{verb} member {node} and archives its data"));
@@ -42,6 +35,16 @@ pub(crate) fn dangers(applied: &SpecResponse, next: &Loaded, plan_json: &str) ->
         found.push("opens the peer port to every certificate of the CA".to_owned());
     }
     found
+}
+
+/// The phrase for a spec that is based on an earlier revision.
+pub(super) fn outdated(applied: &SpecResponse, text: &str) -> Option<String> {
+    let older = older_revision(applied, text)?;
+    Some(format!(
+        "applies a spec that is based on revision {older}, undoing changes of the current \
+         revision {} (compare it with `etcd-manager spec`)",
+        applied.revision
+    ))
 }
 
 /// The changes of users and roles that can shut a client out, or let all of them in.

@@ -19,6 +19,7 @@ pub(crate) const CHECK_CLOCK: &str = "Check this host's clock";
 pub(crate) const MAY_BE_CLONE: &str = "so it may be a clone";
 pub(crate) const IS_CLONE: &str = "is a clone";
 pub(crate) const STALE_SPEC_FILE: &str = "may undo newer changes";
+pub(crate) const EARLIER_REVISION: &str = "undoing changes of the current";
 pub(crate) const SPEC_FILE_OPEN: &str = "is open for writing";
 pub(crate) const STATE_FROM_OLD_COPY: &str = "restored from an old copy";
 pub(crate) const CONNECTION_LOST: &str = "lost the connection to the agent";
