@@ -401,7 +401,8 @@ fn after_removal(report: &StatusReport) -> Advice {
     let others = others.filter(|host| host.host != report.agent.host && !host.address.is_empty());
     match others.min_by_key(|host| !host.answers) {
         Some(host) => Advice::run(
-            format!("{text}. Ask a remaining host"),
+            // The remaining agents refuse this host's certificate.
+            format!("{text}. Run this on a workstation or a remaining host"),
             &format!("status --agent {}", base::shell::word(&host.address)),
         ),
         None => Advice::manual(format!("{text}. Run the command on a remaining host")),
