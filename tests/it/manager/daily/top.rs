@@ -130,7 +130,8 @@ fn soak_top_follows_a_partition_a_lost_quorum_and_the_recovery() -> Result<()> {
     // Connections stay open, and nothing answers.
     (15..=17).try_for_each(|host| hosts.signal_agent(host, Signal::SIGSTOP))?;
     let screen = tmux.shows(&[live::UNKNOWN, live::STALE])?;
-    assert!(!screen.to_lowercase().contains("healthy"), "{screen}");
+    let (current, _) = screen.split_once("Events").context("the events")?;
+    assert!(!current.to_lowercase().contains("healthy"), "{screen}");
     tmux.press("l")?;
     tmux.shows(&[live::LOG_FAILED])?;
     (15..=17).try_for_each(|host| hosts.signal_agent(host, Signal::SIGCONT))?;
@@ -180,5 +181,7 @@ fn soak_status_watch_prints_changes_and_events_as_plain_text() -> Result<()> {
     let printed = await_text("text", live::UNKNOWN)?;
     assert!(!printed.contains('\x1b'), "{printed:?}");
     tmux.press("C-c")?;
-    tmux.shows(&["exit=0"]).map(drop)
+    tmux.shows(&["exit=0"])?;
+    tmux.enter("kill %1; wait; echo ended=$?")?;
+    tmux.shows(&["ended=0"]).map(drop)
 }
