@@ -13,7 +13,7 @@ use spec::{ApplyOptions, ClusterSpec, Goal, RecoveryMode};
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    admission::Operation,
+    admission::{Condition, Operation},
     hosts, pending,
     progress::ProgressSender,
     quorum_loss::{lost_alongside_a_quorum, may_replace},
@@ -49,7 +49,10 @@ impl Reconciler {
         let is_auto = spec.recovery.mode == RecoveryMode::Auto;
         let unfinished = unfinished(&state, &spec);
         let is_due = inspected.is_none_or(|inspected| inspected >= pause);
-        let is_admitted = self.cluster.admit(Operation::AutoReplacement).is_ok()
+        let blocked = self.cluster.admit(Operation::AutoReplacement).err().map(|it| it.condition);
+        // An interrupted apply does not resume by itself, so a loss must still be reported.
+        let is_interrupted = blocked == Some(Condition::SuspendedApply) && state.deferred.is_none();
+        let is_admitted = (blocked.is_none() || is_interrupted && is_auto)
             && state.group.understands(RECOVERY_VERSION);
         if !is_due || !is_admitted || unfinished.is_empty() && !is_auto {
             return Ok(());
@@ -72,7 +75,7 @@ impl Reconciler {
         if self.missing.lost.as_ref().is_some_and(is_young) {
             lost.clear();
         }
-        if !can_repair(&state, &spec) {
+        if is_interrupted || !can_repair(&state, &spec) {
             let Some(node) = lost.first() else { return Ok(()) };
             let text = format!(
                 "{node} has lost its data, but is not replaced automatically while the last change of the spec is unfinished. Run `etcd-manager apply`, with that spec or the previous one"

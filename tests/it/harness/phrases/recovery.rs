@@ -37,6 +37,7 @@ pub(crate) const KNOWN_LOST: &str = "known lost: ";
 pub(crate) const POSSIBLY_LOST: &str = "possibly lost: at most";
 pub(crate) const RESTORABLE_UP_TO: &str = "restorable up to revision";
 pub(crate) const AUTOMATIC_REPLACEMENT: &str = "automatic replacement";
+pub(crate) const NOT_REPLACED: &str = "is not replaced automatically";
 pub(crate) const REPLACE_AGAIN: &str = "`etcd-manager apply` to replace it again";
 
 pub(crate) fn start_agent_on(host: impl Display) -> String {

@@ -3,11 +3,19 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::Signal;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 
 use super::{SOON, member_pids};
 use crate::harness::{
-    child::Process, ctl, manager::Managed, oracle, oracle::Version, phrases, wait,
+    child::Process,
+    ctl,
+    manager::{Managed, pids},
+    oracle,
+    oracle::Version,
+    phrases, wait,
 };
 
 /// Starts `apply`, and sends `signal` once its output contains `when`.
@@ -135,4 +143,29 @@ fn an_interrupted_rolling_restart_finishes_its_step_and_then_holds() -> Result<(
         ensure!(before.iter().all(|pid| !after.contains(pid)), "all run with the new flag");
     }
     Ok(())
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates a removed disk")]
+fn a_lost_disk_is_reported_while_an_interrupted_apply_prevents_its_replacement() -> Result<()> {
+    let auto = "[recovery]\nmode = \"auto\"\nafter = \"2s\"\n";
+    let managed = Managed::new(3, auto)?;
+    completes(&managed)?;
+    managed.write_spec(&format!("{auto}[defaults.flags]\nsnapshot-count = 5001\n"))?;
+    interrupted(&managed, Signal::SIGINT, &phrases::change::restart("n"))?;
+    let pids = wait::until_blocking(SOON, "the step has ended", || {
+        let status = managed.status()?;
+        ensure!(status["goal"].is_null(), "{status}");
+        pids(&status)
+    })?;
+    let node = Pid::from_raw(i32::try_from(pids[1])?);
+    kill(node, Signal::SIGSTOP)?;
+    std::fs::rename(managed.root().join("data/n2"), managed.root().join("lost"))?;
+    kill(node, Signal::SIGKILL)?;
+    wait::until_blocking(SOON, "the loss is reported", || {
+        let events = managed.ended(&["events"], 0)?;
+        ensure!(events.contains(phrases::recovery::NOT_REPLACED), "{events}");
+        Ok(())
+    })?;
+    completes(&managed)
 }
