@@ -146,8 +146,10 @@ impl Outlook {
     pub(crate) fn remarks(&self) -> impl Iterator<Item = String> {
         let highest = self.sources.iter().filter_map(|source| source.highest).max();
         let expected = self.expected_revision.map(|revision| {
-            let lost = match highest.filter(|highest| *highest > revision) {
-                Some(last) => format!("Recorded revisions {} to {last} would be lost", revision + 1),
+            let first = revision + 1;
+            let lost = match highest.max(self.highest_revision).filter(|last| *last > revision) {
+                Some(last) if Some(last) == highest => format!("Recorded revisions {first} to {last} would be lost"),
+                Some(last) => format!("Committed revisions {first} to {last} would be lost, unless the end of the surviving log holds them"),
                 None => "No recorded write would be lost".to_owned(),
             };
             format!("With backups and deltas, the recovery is expected to reach at least revision {revision}. {lost}.")

@@ -312,6 +312,10 @@ fn the_plan_reports_which_recorded_revisions_would_be_lost() {
     };
     assert!(remarks(70).contains("revisions 71 to 90 would be lost"));
     assert!(remarks(90).contains("No recorded write would be lost"));
+    // Only the high-water mark of a lost member shows these.
+    let (expected_revision, highest_revision) = (Some(90), Some(92));
+    let marked = Outlook { expected_revision, highest_revision, ..Outlook::default() };
+    assert!(marked.remarks().collect::<String>().contains("revisions 91 to 92 would be lost"));
 }
 
 /// The preview names each affected node before any node is stopped.
