@@ -388,8 +388,8 @@ pub(crate) fn block_note(
         ),
         BlockReason::Stale => (
             Some(17),
-            format!("the WAL in {dir} lacks entries that this member acknowledged; the disk was rolled back or swapped"),
-            "attach the correct disk; otherwise, once the other members have a quorum, `apply` archives this directory and re-adds the member".to_owned(),
+            format!("{dir} is outdated: either it missed a recovery or restore, or its disk was rolled back or swapped and lacks entries that this member acknowledged"),
+            "if the wrong disk is attached, attach the correct one; otherwise, once the other members have a quorum, `apply` archives this directory and re-adds the member".to_owned(),
         ),
         BlockReason::LostDisk => (
             Some(17),

@@ -20,6 +20,11 @@ fn a_voter_that_loses_its_disk_does_not_block_a_learner_forever() {
     let steps = steps(&fixture.converge());
     assert_eq!(steps.first().unwrap(), "promote n4 to a voter");
     assert_eq!(steps.last().unwrap(), "promote n2 to a voter");
+
+    fixture.down("n4", "exit code 1");
+    fixture.observed_mut("n4").process = Fact::Unknown("no route to host".to_owned());
+    let plan = fixture.converge();
+    assert!(plan.notes.iter().any(|note| note.text.contains("n2 cannot join")), "{plan:?}");
 }
 
 /// A cluster of four in which n4 has no data, no process and no record.
