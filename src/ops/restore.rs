@@ -142,7 +142,9 @@ async fn restore_cluster(
     let host = agent.hello(HelloRequest {}).await?.into_inner().host;
     let is_remote = !host.is_empty() && !host::is_local(&host);
     let (source, file) = job.prepare(source, &mut agent, reporter).await?;
-    if is_remote {
+    if is_remote && arguments.dry_run {
+        upload::check(&mut agent, source.bytes()).await?;
+    } else if is_remote {
         upload::clear(&mut agent).await?;
     }
     if arguments.dry_run {

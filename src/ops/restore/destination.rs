@@ -7,7 +7,7 @@ use std::{
 
 use spec::{ClusterSpec, Loaded};
 use tonic::transport::Channel;
-use wire::agentpb::{EvidenceResponse, StageSnapshotRequest, agent_client::AgentClient};
+use wire::agentpb::{EvidenceResponse, agent_client::AgentClient};
 
 use super::{RestoreRequest, Staged, form, may_begin, run_restore, upload};
 use crate::{
@@ -148,10 +148,7 @@ impl Destination {
         agent: &mut AgentClient<Channel>,
         bytes: u64,
     ) -> Result<(), Failure> {
-        upload::clear(agent).await?;
-        let empty = StageSnapshotRequest { total_bytes: bytes, ..StageSnapshotRequest::default() };
-        agent.stage_snapshot(empty).await?;
-        upload::clear(agent).await
+        upload::check(agent, bytes).await
     }
 
     /// Sends a snapshot to the agent, even on this machine: the agent may be unable to read the operator's files.

@@ -37,6 +37,14 @@ pub(super) async fn clear(agent: &mut AgentClient<Channel>) -> Result<(), Failur
     agent.stage_snapshot(StageSnapshotRequest::default()).await.map(drop).map_err(refused)
 }
 
+/// Checks that the agent accepts an upload of this size.
+pub(super) async fn check(agent: &mut AgentClient<Channel>, bytes: u64) -> Result<(), Failure> {
+    clear(agent).await?;
+    let empty = StageSnapshotRequest { total_bytes: bytes, ..StageSnapshotRequest::default() };
+    agent.stage_snapshot(empty).await.map_err(refused)?;
+    clear(agent).await
+}
+
 fn refused(status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
         let text = "nothing was changed: the agent is too old to accept an uploaded snapshot. Run this command on its host";
