@@ -21,7 +21,10 @@ use pki::{
     show::CertificateListing,
     store::{Holder, IssueRequest, Store, leaf},
 };
-use spec::tls::{bare, names_of_host};
+use spec::{
+    accounts::Login,
+    tls::{bare, names_of_host},
+};
 
 use self::{online::Rotation, revoke::Revoke, upgrade::Upgrade};
 use crate::{
@@ -239,7 +242,9 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
         return outcome;
     };
     // A renewal must not give a user of the gateway a common name.
-    let has_password = store.dir.join(pki::store::PEOPLE).join(name).join(PASSWORD_FILE).exists();
+    let user = found.spec.as_ref().and_then(|spec| spec.accounts.users.get(name));
+    let has_password = user.is_some_and(|it| it.login == Login::Password)
+        || store.dir.join(pki::store::PEOPLE).join(name).join(PASSWORD_FILE).exists();
     let holder = match issue.kind {
         Kind::Client if issue.no_common_name || has_password => Holder::AnonymousClient,
         _ if issue.no_common_name => {
@@ -273,6 +278,12 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
     if let Some(spec) = &found.spec {
         let known = names_of_host(spec, name);
         if known.is_none() && !store.dir.join(pki::store::PEOPLE).join(name).exists() {
+            // A recovered workstation lacks the users' directories.
+            if user.is_some() || !store.ledger()?.serials_of(name).is_empty() {
+                let text =
+                    format!("{name} is a user, not a host; pass --for operator, reader or client");
+                return Err(Failure::new(REFUSED, text));
+            }
             ui.error(&format!(
                 "note: {name} is not in the spec yet, and is treated as a host. If its URLs will \
                  use other names, add them with --san. For an application, pass `--for client`"

@@ -30,6 +30,19 @@ fn commands_find_the_one_ca_without_options() -> Result<()> {
 }
 
 #[test]
+fn a_declared_user_without_a_directory_is_not_taken_for_a_host() -> Result<()> {
+    let user = "[[user]]\nname = \"web\"\nlogin = \"password\"\n";
+    let managed = Managed::new(1, &format!("[tls]\nmode = \"managed\"\nrenew = true\n{user}"))?;
+    managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
+    managed.ended(&["pki", "issue", "web", "--renew"], 5)?;
+    ensure!(!managed.root().join("pki/hosts/web").exists(), "web got an issuer");
+    managed.ended(&["pki", "issue", "web", "--renew", "--for", "client"], 0)?;
+    let web = authority::inspect(&managed.root().join("pki/people/web/client.pem"))?;
+    ensure!(web[0].common_name.is_empty(), "{web:?}");
+    Ok(())
+}
+
+#[test]
 fn the_offline_phases_replace_a_local_issuer() -> Result<()> {
     let managed = Managed::new(1, "[tls]\nmode = \"managed\"\nrenew = true\n")?;
     managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;

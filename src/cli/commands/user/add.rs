@@ -86,7 +86,8 @@ pub(super) async fn run(
     let had_password = credentials.has_password();
     if has_password && exists && !add.reset_password && !had_password {
         let text = format!(
-            "user {name} exists, and its password is not on this machine. To replace it, pass --reset-password"
+            "user {name} exists, and its password is not on this machine. Copy the file `password` from the application's machine to {} and try again, or pass --reset-password to replace it",
+            credentials.password_file().display()
         );
         return Err(Failure::new(REFUSED, text));
     }

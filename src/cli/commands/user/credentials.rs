@@ -71,8 +71,12 @@ impl<'a> Credentials<'a> {
         leaf(&self.dir.join(CERTIFICATE)).ok()
     }
 
+    pub(super) fn password_file(&self) -> PathBuf {
+        self.dir.join(PASSWORD_FILE)
+    }
+
     pub(super) fn has_password(&self) -> bool {
-        self.dir.join(PASSWORD_FILE).exists()
+        self.password_file().exists()
     }
 
     pub(super) fn were_written(&self) -> bool {
