@@ -222,7 +222,7 @@ fn in_flight(
             runs.contains(&decision) || pending.map(NodeDecision::Wait).contains(&decision)
         });
         if !is_coming {
-            note_nodes_behind(assessment, forecast, node);
+            membership::note_nodes_behind(assessment, forecast, node);
             return None;
         }
         promote(assessment, forecast, node)?;
@@ -233,20 +233,6 @@ fn in_flight(
         return None;
     }
     Some(())
-}
-
-/// Extends the note about a learner that does not run with the nodes that cannot join before it.
-fn note_nodes_behind(assessment: &Assessment<'_>, forecast: &mut Forecast, learner: &NodeSpec) {
-    let behind = assessment.with(|it| matches!(it, NodeDecision::Join | NodeDecision::Rejoin));
-    let names: Vec<&str> = behind.iter().map(|node| node.name.as_str()).collect();
-    let note = forecast.notes.iter_mut().find(|it| it.node.as_ref() == Some(&learner.name));
-    if let Some(note) = note.filter(|_| !names.is_empty()) {
-        note.text = format!(
-            "{}; {} cannot join until this learner is promoted or removed from the spec",
-            note.text,
-            names.join(", ")
-        );
-    }
 }
 
 /// A node whose learner was added by a leader agent that could no longer record it.

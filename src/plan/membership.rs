@@ -268,3 +268,21 @@ pub(crate) fn may_change_members(assessment: &Assessment<'_>) -> bool {
 pub(crate) fn same_set(a: &[String], b: &[String]) -> bool {
     a.iter().all(|url| b.contains(url)) && b.iter().all(|url| a.contains(url))
 }
+
+/// Extends the note about a learner that does not run with the nodes that cannot join before it.
+pub(crate) fn note_nodes_behind(
+    assessment: &Assessment<'_>,
+    forecast: &mut Forecast,
+    learner: &NodeSpec,
+) {
+    let behind = assessment.with(|it| matches!(it, NodeDecision::Join | NodeDecision::Rejoin));
+    let names: Vec<&str> = behind.iter().map(|node| node.name.as_str()).collect();
+    let note = forecast.notes.iter_mut().find(|it| it.node.as_ref() == Some(&learner.name));
+    if let Some(note) = note.filter(|_| !names.is_empty()) {
+        note.text = format!(
+            "{}; {} cannot join until this learner is promoted or removed from the spec",
+            note.text,
+            names.join(", ")
+        );
+    }
+}
