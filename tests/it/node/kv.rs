@@ -82,7 +82,8 @@ impl Pair {
                     revision = now;
                 }
             }
-            let Answer::Ok { revision: compacted, .. } = calls::hash(&mut real, 0).await else {
+            // After a compaction at revision 0, etcd answers this request with that compaction's hash.
+            let Answer::Ok { revision: compacted, .. } = calls::hash(&mut ours, 0).await else {
                 return Err("HashKV of the current revision was refused".to_owned());
             };
             for at in start..=revision {
