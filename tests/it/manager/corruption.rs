@@ -215,6 +215,20 @@ fn soak_the_regular_comparison_names_a_member_of_etcd_3_3() -> Result<()> {
 }
 
 #[test]
+fn soak_a_compaction_at_revision_0_does_not_hide_a_corrupt_member() -> Result<()> {
+    let managed = Managed::new(3, &binary(Kind::Real35)?)?;
+    managed.ended(&["apply"], 0)?;
+    etcdctl(&managed, 0, &["compaction", "--physical", "0"])?;
+    etcdctl(&managed, 0, &["put", "padding", &"v".repeat(2000)])?;
+    etcdctl(&managed, 0, &["put", "k", GOOD])?;
+    await_comparison(&managed, 3)?;
+    flip_in_running_etcd(&managed, 1, &[])?;
+    // A restart triggers a comparison.
+    managed.run(&["restart", "n1"])?;
+    await_status(&managed, "n2 is named", |status| status["divergent"] == json!(["n2"])).map(drop)
+}
+
+#[test]
 fn without_a_majority_nothing_is_replaced_and_no_backup_is_verified() -> Result<()> {
     let managed = Managed::new(2, &format!("{}{AUTO}{BACKUP}", binary(Kind::Real35)?))?;
     managed.ended(&["apply"], 0)?;

@@ -201,7 +201,9 @@ impl Voter {
         let mut hash = None;
         if current == revision {
             let latest = self.slow.hash_kv(Revision::from(0)).await?;
-            hash = Some(latest).filter(|it| it.current.get() == revision);
+            // After a compaction at revision 0, it returns the cached hash of that compaction, which had none before it.
+            hash =
+                Some(latest).filter(|it| it.current.get() == revision && it.compact_revision >= 0);
         }
         let hash = match hash {
             Some(hash) => hash,
