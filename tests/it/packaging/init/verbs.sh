@@ -18,7 +18,8 @@ if [ "${5:-}" != inside ]; then
     mount -t tmpfs tmpfs /mnt/root/run && mkdir /mnt/root/run/lock
     mkdir -p /mnt/root/walk /mnt/root/etc/default /mnt/root/etc/etcd-manager
     cp "$repo/sysvinit/etcd" /mnt/root/etc/init.d/etcd
-    cp "$repo/tests/it/packaging/init/verbs.sh" /mnt/root/walk/
+    # The overlay lacks the repository if that is on another file system.
+    cp "$repo/tests/it/packaging/init/verbs.sh" "$repo/config/agent.toml" /mnt/root/walk/
     [ -z "${REDHAT_FUNCTIONS:-}" ] || cp "$REDHAT_FUNCTIONS" /mnt/root/walk/functions
     mkdir /mnt/root/walk/bin && mount --bind "$bin" /mnt/root/walk/bin
     exec chroot /mnt/root sh /walk/verbs.sh "$repo" "$bin" "$shell" "$style" inside
@@ -173,7 +174,7 @@ expect 0 stop
 # Multi-host mode. The shipped agent.toml is valid except that it names no host.
 printf 'DAEMON=/walk/bin/etcd-manager\nDAEMON_ARGS="--config /etc/etcd-manager/agent.toml"\n' >/etc/default/etcd
 expect 6 start
-cp "$repo/config/agent.toml" /etc/etcd-manager/agent.toml
+cp /walk/agent.toml /etc/etcd-manager/agent.toml
 expect 6 start
 grep -qF '`host` is missing' /var/log/etcd-manager.log || failed "the log does not mention the missing host"
 sed -i 's|^# host = .*|host = "127.0.0.1"|; s|^# \(spec\|binaries\|insecure\|data-roots\)|\1|' /etc/etcd-manager/agent.toml
@@ -188,7 +189,7 @@ listens() { [ -n "$(ss -Hltn 'sport = :2378')" ]; }
 expect 0 start
 listens || failed "agent.toml names a host, but the agent does not listen for other agents"
 expect 0 stop
-cp "$repo/config/agent.toml" /etc/etcd-manager/agent.toml
+cp /walk/agent.toml /etc/etcd-manager/agent.toml
 expect 0 start
 ! listens || failed "agent.toml names no host, but the agent listens for other agents"
 expect 0 stop
