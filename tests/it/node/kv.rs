@@ -5,7 +5,10 @@ mod calls;
 mod concurrency;
 mod texts;
 
-use std::{cell::RefCell, collections::BTreeSet};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+};
 
 use anyhow::Result;
 use proptest::{prelude::*, test_runner::Config};
@@ -25,6 +28,9 @@ struct Pair {
     real: Cluster,
     /// The revisions at which a transaction may have deleted a key and put it again.
     recreated: RefCell<BTreeSet<i64>>,
+    /// The last compaction that stock etcd accepted. Its `HashKV` cannot tell: after a compaction at
+    /// revision 0, a request for the current revision gets the cached hash of that compaction.
+    compacted: Cell<i64>,
 }
 
 fn pair(other: Kind) -> Result<Pair> {
@@ -37,7 +43,7 @@ fn pair(other: Kind) -> Result<Pair> {
             Cluster::start(other, 1, &flags).await?,
         ))
     })?;
-    Ok(Pair { runtime, ours, real, recreated: RefCell::default() })
+    Ok(Pair { runtime, ours, real, recreated: RefCell::default(), compacted: Cell::new(-1) })
 }
 
 impl Pair {
@@ -73,6 +79,9 @@ impl Pair {
                         "call {at} at revision {revision}: {call:?}\n ours: {answer:?}\n real: {expected:?}"
                     ));
                 }
+                if let (Call::Compact { behind }, Answer::Ok { .. }) = (call, &expected) {
+                    self.compacted.set(revision - behind);
+                }
                 if let Answer::Ok { revision: now, .. } = expected
                     && now > 0
                 {
@@ -82,10 +91,11 @@ impl Pair {
                     revision = now;
                 }
             }
-            // After a compaction at revision 0, etcd answers this request with that compaction's hash.
-            let Answer::Ok { revision: compacted, .. } = calls::hash(&mut ours, 0).await else {
-                return Err("HashKV of the current revision was refused".to_owned());
-            };
+            let compacted = self.compacted.get();
+            let latest = calls::hash(&mut ours, 0).await;
+            if !matches!(latest, Answer::Ok { revision, .. } if revision == compacted) {
+                return Err(format!("HashKV(0): ours {latest:?}, but compacted at {compacted}"));
+            }
             for at in start..=revision {
                 let expected = calls::hash(&mut real, at).await;
                 // etcd remembers the hashes of its recent compactions (docs/etcd-node/compatibility.md).
