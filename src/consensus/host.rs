@@ -24,7 +24,7 @@ pub trait Host: Send + 'static {
 
     /// Whether [`Host::apply`] would return without blocking. While this is false the owner buffers
     /// committed entries, so that a slow disk does not delay heartbeats.
-    fn require_free_space(&self) -> bool {
+    fn can_apply(&self) -> bool {
         true
     }
 

@@ -90,7 +90,7 @@ impl Host for RaftCallbacks {
         }
     }
 
-    fn require_free_space(&self) -> bool {
+    fn can_apply(&self) -> bool {
         !self.to_applier.is_full()
     }
 

@@ -156,7 +156,7 @@ impl Hub {
     }
 
     /// Reports that a full stream can accept events again.
-    pub(crate) fn require_free_space(&self, stream: &StreamHandle) {
+    pub(crate) fn resume(&self, stream: &StreamHandle) {
         self.groups.lock().retry(stream.number);
         self.wake_up();
     }

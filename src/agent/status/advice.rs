@@ -11,7 +11,7 @@ use crate::{
     recovery::view::save_last_copy,
     status::{
         Advice, QuorumReport, StatusReport,
-        space::{can_reclaim, is_quota_full, require_free_space},
+        space::{can_reclaim, is_below_quota, is_quota_full},
     },
 };
 
@@ -361,7 +361,7 @@ fn for_crash(report: &StatusReport, situation: &Situation, apply: &str) -> Optio
 }
 
 fn for_full_quota(report: &StatusReport) -> Advice {
-    if require_free_space(&report.members) {
+    if is_below_quota(&report.members) {
         return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
     }
     if can_reclaim(&report.members) {

@@ -20,7 +20,7 @@ pub(super) fn is_quota_full(report: &StatusReport) -> bool {
 
 /// Whether every database is well below its quota, as after the quota was raised. An alarm can then
 /// be cleared without compacting.
-pub(super) fn require_free_space(members: &[MemberReport]) -> bool {
+pub(super) fn is_below_quota(members: &[MemberReport]) -> bool {
     all_fit(members, |member| member.db_bytes)
 }
 
@@ -55,7 +55,7 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
 /// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
 pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
     let free_space = if members.iter().any(|member| reports_full_quota(&member.errors)) {
-        let (cause, command) = if require_free_space(members) {
+        let (cause, command) = if is_below_quota(members) {
             ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
         } else if can_reclaim(members) {
             ("the space quota is full", "defrag")

@@ -26,7 +26,7 @@ impl<H: Host> Owner<H> {
     /// Submits queued proposals and processes `Ready` batches. Returns whether more work may be
     /// pending.
     pub(crate) fn work(&mut self) -> Step<bool> {
-        if !self.backlog.is_empty() && self.host.require_free_space() {
+        if !self.backlog.is_empty() && self.host.can_apply() {
             self.deliver();
         }
         for _ in 0..READIES_MAX {
@@ -132,11 +132,11 @@ impl<H: Host> Owner<H> {
     /// Whether the host's queue is full. Requests a wake-up before the final check, to avoid a
     /// race.
     fn is_crowded(&self) -> bool {
-        if self.host.require_free_space() {
+        if self.host.can_apply() {
             return false;
         }
         self.shared.request_space();
-        !self.host.require_free_space()
+        !self.host.can_apply()
     }
 
     pub(super) fn deliver(&mut self) {

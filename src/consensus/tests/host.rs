@@ -214,7 +214,7 @@ impl Host for SimHost {
         self.shared.set_applied(outside.machine.index);
     }
 
-    fn require_free_space(&self) -> bool {
+    fn can_apply(&self) -> bool {
         !self.outside.lock().crowded
     }
 

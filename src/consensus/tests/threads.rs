@@ -45,7 +45,7 @@ impl Host for Outlets {
         drop(self.apply.send(work));
     }
 
-    fn require_free_space(&self) -> bool {
+    fn can_apply(&self) -> bool {
         !self.apply.is_full()
     }
 

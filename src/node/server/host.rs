@@ -44,7 +44,7 @@ impl Host for Outlets {
         }
     }
 
-    fn require_free_space(&self) -> bool {
+    fn can_apply(&self) -> bool {
         !self.apply.is_full()
     }
 

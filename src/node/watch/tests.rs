@@ -236,7 +236,7 @@ impl Bench {
             return false;
         };
         if freed {
-            self.hub.require_free_space(&handle);
+            self.hub.resume(&handle);
         }
         match reply {
             Reply::Created { watch_id, revision } => {

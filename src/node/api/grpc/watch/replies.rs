@@ -120,7 +120,7 @@ impl Stream for Replies {
             return Poll::Ready(status.map(Err));
         };
         if freed {
-            self.server.watches().require_free_space(&self.stream);
+            self.server.watches().resume(&self.stream);
         }
         let parts = matches!(&reply, Reply::Events(events) if events.fragment);
         let started = self.server.now();
