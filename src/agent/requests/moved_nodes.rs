@@ -35,14 +35,16 @@ pub(crate) enum MoveError {
     #[error(
         "node {node} is on {before}, and its data cannot move to another machine. To create a \
          new member on {host}, run `etcd-manager member move {node} --host {host}`, which \
-         increments `incarnation`"
+         increments `incarnation`. If the node was moved to {before} and your file is outdated, \
+         run `etcd-manager spec --write` instead"
     )]
     OtherMachine { node: String, before: String, host: String },
     #[error(
         "node {node} is on {before}, and {host} cannot be identified as the same machine: \
          {cause}. If it is the same, set `host = \"{host}\"` in its agent.toml and restart its \
          agent. Otherwise run `etcd-manager member move {node} --host {host}` to create a new \
-         member there"
+         member there. If the node was moved to {before} and your file is outdated, run \
+         `etcd-manager spec --write` instead"
     )]
     Unidentified { node: String, before: String, host: String, cause: Box<IdentifyError> },
 }
