@@ -49,6 +49,7 @@ use crate::{
 };
 
 const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state of its v3 keys. Select an earlier one with --at, --revision or --id. To get v2 keys back, name a backup with --id";
+const BACKUP_NOT_CHECKED: &str = "note: a dry run does not test the backup that is taken first. If that backup fails, the restore does not start, unless you pass --no-backup";
 
 /// The state to restore, and how to restore it.
 #[derive(Debug)]
@@ -261,6 +262,9 @@ impl<'a> Job<'a> {
         }
         if let Some(assumption) = evidence.and_then(|it| assumption(&it.json)) {
             reporter.error(&assumption);
+        }
+        if arguments.dry_run && !arguments.no_backup && evidence.is_some_and(|it| it.serves) {
+            reporter.error(BACKUP_NOT_CHECKED);
         }
         let auth_warning = match found? {
             Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), backups),

@@ -176,6 +176,7 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
         let output = managed.ended(&["restore", "--dry-run", "--revision", "22"], 0)?;
         ensure!(output.contains(&phrases::restore::contents(22, 1)), "{output}");
         ensure!(output.contains(phrases::restore::POSSIBLE), "{output}");
+        ensure!(output.contains(phrases::restore::BACKUP_NOT_CHECKED), "{output}");
         Ok::<_, anyhow::Error>(())
     })?;
     let id = kept["id"].as_str().context("a name")?;

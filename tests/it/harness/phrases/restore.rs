@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 pub(crate) const POSSIBLE: &str = "the restore is possible";
+pub(crate) const BACKUP_NOT_CHECKED: &str = "does not test the backup";
 pub(crate) const AWAITS_ENROLMENT: &str = "wait for enrolment";
 pub(crate) const READING: &str = "Reading the backed-up state";
 pub(crate) const CHECKING_HOSTS: &str = "checking all hosts";
