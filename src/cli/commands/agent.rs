@@ -112,6 +112,9 @@ fn files(agent: &Agent) -> Result<(Option<PathBuf>, PathBuf), Failure> {
     if spec.exists() {
         return Ok((None, spec));
     }
+    if agent.instead.stop {
+        return Err(Failure::new(BAD_SPEC, "nothing to stop: this host is not configured"));
+    }
     let text = format!(
         "this host is not configured. For a cluster on several hosts, run `etcd-manager init` on \
          your workstation, then `etcd-manager apply --ssh root` there or `etcd-manager join` here. \
