@@ -14,7 +14,7 @@ use crate::{
     group::refusal::GroupRefusal,
     group_membership::catch_up,
     hosts::{self, HostAnswer},
-    progress,
+    progress, quorum_loss,
     status::{
         Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, UnconfirmedRestartReport, advice,
@@ -107,7 +107,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
     report.notes.extend(cluster.clock_warnings());
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
-    report.quorum = quorum(&spec, &observation);
+    report.quorum = quorum(&spec, &state, &observation);
     report.weak_points = super::zones::weak_points(&report, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().chain(unprotected).collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
@@ -288,7 +288,7 @@ fn leaving(state: &ControlState, spec: &ClusterSpec) -> Vec<String> {
         .collect()
 }
 
-fn quorum(spec: &ClusterSpec, observation: &Observation) -> QuorumReport {
+fn quorum(spec: &ClusterSpec, state: &ControlState, observation: &Observation) -> QuorumReport {
     let members = observation.members.known();
     // The member list decides which nodes vote, as in `placed`.
     let votes = |node: &&NodeObservation| match members {
@@ -300,7 +300,9 @@ fn quorum(spec: &ClusterSpec, observation: &Observation) -> QuorumReport {
     let healthy = serving.iter().filter(|node| !node.runs_without_data()).count();
     let voters = match members {
         Some(members) => members.iter().filter(|member| !member.learner).count(),
-        None => spec.nodes.len(),
+        None if state.formed_lineage().is_none() => spec.nodes.len(),
+        // Nodes that a recovery left out, or that have yet to join, are in the spec but do not vote.
+        None => quorum_loss::voters(state).len().max(healthy),
     };
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let (voters, healthy) = (count(voters), count(healthy));

@@ -152,3 +152,26 @@ fn soak_a_restore_warns_about_a_node_that_it_cannot_stop() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn soak_a_node_that_a_restore_left_out_is_not_counted_as_a_voter() -> Result<()> {
+    let backups = "[backup]\nto = \"data/backups\"\n";
+    let mut hosts = Hosts::of_binary(oracle::server(Kind::Real35)?, (3, 0), backups)?;
+    hosts.apply()?;
+    ensure!(hosts.run(&["backup", "create"])?.code == 0);
+    hosts.power_off(17)?;
+    wait::until_blocking(SOON, "the restore is possible", || {
+        let said = hosts.run(&["restore", "--revision", "1", "--dry-run"])?;
+        ensure!(said.code == 0, "{said:?}");
+        Ok(())
+    })?;
+    let restored = hosts.run(&["restore", "--revision", "1", "--yes"])?;
+    hosts.power_off(16)?;
+    // Without a quorum there is no member list, so the count comes from the control state.
+    wait::until_blocking(SOON, "the quorum is lost", || {
+        let quorum = hosts.status_of(15)?["quorum"].take();
+        let is_lost = quorum["tolerance"].as_i64().is_some_and(|it| it < 0);
+        ensure!(is_lost && quorum["voters"] == 2, "{quorum} after {restored:?}");
+        Ok(())
+    })
+}
