@@ -349,7 +349,8 @@ impl Reconciler {
             return Ok(Some(outcome));
         }
         if self.is_interrupted(active) {
-            let reason = "interrupted; apply again to continue".to_owned();
+            let next = if matches!(goal, Goal::Converge(_)) { "apply again" } else { "repeat it" };
+            let reason = format!("interrupted; {next} to continue");
             return Ok(Some(StepOutcome::Over(GoalOutcome::Interrupted, reason)));
         }
         Ok(self.must_stop(state, goal))

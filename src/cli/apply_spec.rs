@@ -7,7 +7,7 @@ use ops::{
     certificates::{self, Contact},
     connect::{self, CurrentSpec, old_agent, options::AgentOptions},
     environment::Environment,
-    outcome::{Failure, OK, Outcome},
+    outcome::{Failure, OK, Outcome, REFUSED},
     planning::{RenderedPlan, plan_of, source},
     provision::{
         enrol, lost_cluster, pending_rebuild,
@@ -101,7 +101,7 @@ pub(crate) async fn apply_loaded(
         now: how.now,
     };
     let lines = agent.apply(request).await?.into_inner();
-    let outcome = ui.follow(lines, how.output).await?;
+    let outcome = ui.follow_apply(lines, how.output).await?;
     if outcome.code() == OK {
         connect::refresh_context(&mut agent).await;
         Box::pin(certificates::register(
@@ -143,12 +143,14 @@ pub(crate) async fn preview(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (prepared, plan) = plan_with_hosts(loaded, setup, environment, ui).await?;
-    if plan.is_some()
+    let planned = plan_with_hosts(loaded, setup, environment, ui).await;
+    // An outdated spec may be the cause of a refusal.
+    if planned.as_ref().map_or_else(|failure| failure.code == REFUSED, |(_, plan)| plan.is_some())
         && let Some(mut agent) = connect::find_agent(&loaded.spec, setup.agent_options).await
     {
         confirm::warn_if_outdated(&mut agent, loaded, ui).await;
     }
+    let (prepared, plan) = planned?;
     let shown = match (setup.output, &plan) {
         (Output::Text, Some(plan)) => plan.text_for(ui),
         (Output::Text, None) => NOT_PLANNED.to_owned(),

@@ -134,6 +134,16 @@ impl Ui {
         lines: Streaming<Progress>,
         output: Output,
     ) -> Result<Outcome, Failure> {
+        let interrupted = "interrupted; the agent finishes the current step and then stops. Run the same command to resume";
+        self.follow_with_message(interrupted, lines, output).await
+    }
+
+    /// Like [`Self::follow`], for a request that has recorded a spec.
+    pub(crate) async fn follow_apply(
+        &mut self,
+        lines: Streaming<Progress>,
+        output: Output,
+    ) -> Result<Outcome, Failure> {
         let interrupted = "interrupted; the agent finishes the current step and then stops. Run `etcd-manager apply` to resume";
         self.follow_with_message(interrupted, lines, output).await
     }

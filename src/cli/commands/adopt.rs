@@ -187,7 +187,7 @@ async fn confirm_spec(
         return Ok(Outcome::Done);
     }
     let request = ApplyRequest { text, source, timeout_ms, ..ApplyRequest::default() };
-    ui.follow(agent.apply(request).await?.into_inner(), arguments.output).await
+    ui.follow_apply(agent.apply(request).await?.into_inner(), arguments.output).await
 }
 
 /// Resumes the adoption of a cluster that is already managed. Uses the applied spec and ignores the

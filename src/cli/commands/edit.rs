@@ -117,7 +117,7 @@ impl Session<'_> {
             ..ApplyRequest::default()
         };
         let lines = self.agent.apply(request).await?.into_inner();
-        ui.follow(lines, output).await
+        ui.follow_apply(lines, output).await
     }
 
     /// Runs the editor, and offers to run it again after an error. `None` if nothing was changed.

@@ -1,4 +1,4 @@
-//! If `apply` is interrupted by SIGINT or SIGKILL, the next `apply` completes the change.
+//! If a command is interrupted by SIGINT or SIGKILL, the next run completes the change.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -109,6 +109,37 @@ fn an_interrupt_does_not_separate_new_peer_urls_from_the_restart() -> Result<()>
         ensure!(status["converged"] == true, "{status}");
         Ok(())
     })
+}
+
+#[test]
+fn an_interrupted_stop_does_not_advise_apply_and_is_resumed_by_stop() -> Result<()> {
+    let managed = Managed::new(2, "")?;
+    completes(&managed)?;
+    let nodes = pids(&managed.status()?)?;
+    let signal_nodes = |signal| {
+        nodes
+            .iter()
+            .try_for_each(|pid| anyhow::Ok(kill(Pid::from_raw(i32::try_from(*pid)?), signal)?))
+    };
+    // Frozen nodes keep the command waiting.
+    signal_nodes(Signal::SIGSTOP)?;
+    let arguments = ["stop", "--file", &managed.spec().display().to_string()].map(str::to_owned);
+    let mut stop =
+        Process::start(&oracle::manager(), &arguments, &[], &managed.root().join("out"))?;
+    wait::until_blocking(SOON, "the first node is being stopped", || {
+        ensure!(stop.log().contains("stop n"), "{}", stop.log());
+        Ok(())
+    })?;
+    stop.signal(Signal::SIGINT)?;
+    let code = stop.wait(SOON)?.code();
+    signal_nodes(Signal::SIGCONT)?;
+    let log = stop.log();
+    ensure!(code == Some(6) && !log.contains("apply"), "{code:?}: {log}");
+    wait::until_blocking(SOON, "the command is repeated", || managed.ended(&["stop"], 0))?;
+    let status = managed.status()?;
+    let members = status["members"].as_array().context("members")?;
+    ensure!(members.iter().all(|it| it["state"] == "stopped"), "{status:#}");
+    Ok(())
 }
 
 #[test]
