@@ -259,7 +259,10 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
             }
             Some(Fact::Unknown(reason)) => {
                 let text = format!("cannot determine whether it is running: {reason}");
-                forecast.notes.push(about(name, NoteKind::Wait, text, ""));
+                let lost =
+                    assessment.spec.node(name).filter(|node| is_on_lost_host(assessment, node));
+                let unknown = || about(name, NoteKind::Wait, text, "");
+                forecast.notes.push(lost.map_or_else(unknown, assessment::lost_host_note));
             }
             Some(Fact::Known(_)) => {
                 restart::hand_over(assessment, &mut forecast, name, &|other| {
@@ -435,13 +438,15 @@ fn about(node: &str, kind: NoteKind, text: String, remedy: &str) -> Note {
     Note { kind, rule: None, node: Some(node.to_owned()), text, remedy: remedy.to_owned() }
 }
 
+fn is_on_lost_host(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
+    assessment.history.lost.get(&node.name) == Some(&node.host)
+}
+
 /// The note for a waiting or blocked node.
 fn waiting_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     let observed = assessment.observed(&node.name);
     match assessment.decision(&node.name)? {
-        NodeDecision::Wait(WaitReason::ProcessUnknown)
-            if assessment.history.lost.get(&node.name) == Some(&node.host) =>
-        {
+        NodeDecision::Wait(WaitReason::ProcessUnknown) if is_on_lost_host(assessment, node) => {
             Some(assessment::lost_host_note(node))
         }
         NodeDecision::Wait(why @ WaitReason::MembersUnknown) => Some(

@@ -65,6 +65,22 @@ fn stop_works_without_any_health_or_record() {
 }
 
 #[test]
+fn stop_waits_for_an_unreachable_host_unless_it_was_confirmed_lost() {
+    let mut fixture = PlanFixture::healthy(3);
+    let observed = fixture.observed_mut("n3");
+    observed.process = Fact::Unknown("no route to host".to_owned());
+    observed.data_dir = Fact::Unknown("no route to host".to_owned());
+    let goal = Goal::Stop { nodes: names(&["n3"]) };
+    assert!(!fixture.plan(&goal).is_converged());
+
+    fixture.history.lost.insert("n3".to_owned(), fixture.spec.nodes[2].host.clone());
+    let plan = fixture.plan(&goal);
+    assert!(plan.is_converged() && plan.notes.len() == 1, "{plan:?}");
+    let destroy = Goal::Destroy { cluster: fixture.spec.name.clone() };
+    assert!(!fixture.plan(&destroy).is_converged());
+}
+
+#[test]
 fn start_starts_only_stopped_nodes_and_restarts_nothing() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.down("n3", "stopped");
