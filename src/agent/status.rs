@@ -136,6 +136,18 @@ impl StatusReport {
     pub fn agents_lack_quorum(&self) -> bool {
         self.control_quorum_lost || self.notes.iter().any(|note| note == LEGACY_NO_QUORUM_NOTE)
     }
+
+    /// The headline's remark on voters whose health is unknown, or nothing if there are none.
+    #[must_use]
+    pub fn unknown_voters_remark(&self) -> String {
+        // The report also lists nodes that do not vote. One on a lost host has no member ID.
+        let unknown = self.members.iter().filter(|it| it.health == "unknown" && it.id.is_some());
+        let not_healthy = self.quorum.voters.saturating_sub(self.quorum.healthy);
+        match unknown.count().min(usize::try_from(not_healthy).unwrap_or(usize::MAX)) {
+            0 => String::new(),
+            count => format!(" ({count} unknown)"),
+        }
+    }
 }
 
 /// The operator's next step.

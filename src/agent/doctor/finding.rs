@@ -117,11 +117,8 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     }
     let Problems { members, warnings, differences, .. } = Problems::of(report);
     let (healthy, voters) = (report.quorum.healthy, report.quorum.voters);
-    let mut summary = format!("{healthy} of {voters} voters are healthy");
-    let unknown = report.members.iter().filter(|member| member.health == "unknown").count();
-    if unknown > 0 {
-        summary += &format!(" ({unknown} unknown)");
-    }
+    let unknown = report.unknown_voters_remark();
+    let mut summary = format!("{healthy} of {voters} voters are healthy{unknown}");
     if report.quorum.tolerance < 0 {
         summary += ", so the cluster has no quorum";
     }

@@ -338,10 +338,7 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
         more => format!("survives {more} failures"),
     };
     let (healthy, voters) = (quorum.healthy, quorum.voters);
-    let unknown = match report.members.iter().filter(|member| member.health == "unknown").count() {
-        0 => String::new(),
-        count => format!(" ({count} unknown)"),
-    };
+    let unknown = report.unknown_voters_remark();
     let cluster = &report.cluster;
     format!("cluster {cluster}{id}: {healthy} of {voters} voters healthy{unknown}, {survives}")
 }

@@ -299,7 +299,8 @@ fn two_hosts_down() -> StatusReport {
         let reason = format!("the agent on {} is unreachable: timed out", host.host);
         report.notes.push(format!("{}: cannot tell whether it runs: {reason}", member.name));
         let unknown = host::unknown_member(&member.name);
-        *member = MemberReport { host: member.host.clone(), reason: Some(reason), ..unknown };
+        let (id, host_name) = (member.id.clone(), member.host.clone());
+        *member = MemberReport { id, host: host_name, reason: Some(reason), ..unknown };
         host.answers = false;
     }
     report.converged = false;
@@ -365,6 +366,16 @@ fn a_failed_lookup_is_not_taken_for_a_host_that_is_down() {
     let reason = "failed to lookup address information: Temporary failure in name resolution";
     report.hosts[1].reason = Some(reason.to_owned());
     assert!(advice::without_control_group(&report).text.starts_with("fix name resolution"));
+}
+
+#[test]
+fn nodes_that_do_not_vote_are_not_counted_as_unknown_voters() {
+    let mut report = two_hosts_down();
+    report.quorum = QuorumReport { voters: 1, healthy: 1, tolerance: 0 };
+    assert_eq!(report.unknown_voters_remark(), "");
+    report.quorum = QuorumReport { voters: 2, healthy: 0, tolerance: -2 };
+    report.members[2].id = None;
+    assert_eq!(report.unknown_voters_remark(), " (1 unknown)");
 }
 
 #[test]

@@ -99,10 +99,7 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> Ag
         return answer;
     }
     let (quorum, members) = (report.quorum, &report.members);
-    let unknown = match members.iter().filter(|member| member.health == "unknown").count() {
-        0 => String::new(),
-        count => format!(" ({count} unknown)"),
-    };
+    let unknown = report.unknown_voters_remark();
     let voters = format!("{} of {} voters healthy{unknown}", quorum.healthy, quorum.voters);
     if members.iter().all(|member| member.state == "stopped") {
         return answer(Level::Bad, "STOPPED", "no node is running");
