@@ -138,6 +138,20 @@ fn open_watch(hosts: &Hosts) -> Result<JoinHandle<Result<bool>>> {
     Ok(thread)
 }
 
+fn a_missing_operator_certificate_is_reported(hosts: &Hosts) -> Result<()> {
+    let warns = || {
+        let output = exits(hosts, "user add eve --role root --dry-run", 0)?;
+        anyhow::Ok(output.err.contains("--for operator"))
+    };
+    exits(hosts, "pki issue eve --for operator", 0)?;
+    ensure!(!warns()?, "the certificate is on this machine");
+    RealDisk.rename(&hosts.person("eve"), &hosts.spec().with_file_name("eve"))?;
+    ensure!(warns()?, "the certificate is elsewhere");
+    exits(hosts, "pki revoke eve", 0)?;
+    ensure!(!warns()?, "the certificate is revoked");
+    Ok(())
+}
+
 fn revocation_covers_a_name(hosts: &Hosts, server: Kind) -> Result<()> {
     exits(hosts, "pki issue ann --for operator", 0)?;
     hand_over(hosts, "ann", "ann-operator")?;
@@ -153,6 +167,7 @@ fn revocation_covers_a_name(hosts: &Hosts, server: Kind) -> Result<()> {
     check_revoked(hosts, "ann-reader")?;
     check_event(hosts, "revoked the certificates of ann", "admin")?;
     exits(hosts, "pki revoke nobody", 5)?;
+    a_missing_operator_certificate_is_reported(hosts)?;
 
     ensure!(!watch.is_finished(), "another holder's revocation closed the watch");
     let output = exits(hosts, "pki revoke app", 0)?;

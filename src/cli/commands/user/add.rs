@@ -81,12 +81,14 @@ pub(super) async fn run(
     let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
     let existing = list::fetch(&mut agent).await?;
     check_unused(name, &base.before.spec, &after.spec, &existing)?;
-    credentials.check(&certificates::recorded(&mut agent).await.unwrap_or_default().1)?;
+    let (issued, revoked) = certificates::recorded(&mut agent).await.unwrap_or_default();
+    credentials.check(&revoked)?;
+    credentials.warn_of_missing_role(&issued, &revoked, ui);
     let exists = existing.users.iter().any(|user| user.name == *name && user.exists);
     let had_password = credentials.has_password();
     if has_password && exists && !add.reset_password && !had_password {
         let text = format!(
-            "user {name} exists, and its password is not on this machine. Copy the file `password` from the application's machine to {} and try again, or pass --reset-password to replace it",
+            "user {name} exists, and its password is not on this machine. Copy the file `password` from the application's machine to {}, creating its directory, and try again. Or pass --reset-password to replace it",
             credentials.password_file().display()
         );
         return Err(Failure::new(REFUSED, text));

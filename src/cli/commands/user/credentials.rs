@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use base::certificates::HolderRole;
+use base::certificates::{HolderRole, IssuedCertificate};
 use ops::{
     certificates, connect,
     environment::Environment,
@@ -133,6 +133,23 @@ impl<'a> Credentials<'a> {
             "the certificate of {name} {fault}. Replace it with `etcd-manager pki issue {name} --renew --for {kind}`, and try again"
         );
         Err(Failure::new(REFUSED, text))
+    }
+
+    /// Warns if an operator is about to get an application's certificate, because the existing one is
+    /// not on this machine.
+    pub(super) fn warn_of_missing_role(
+        &self,
+        issued: &[IssuedCertificate],
+        revoked: &[String],
+        ui: &mut Ui,
+    ) {
+        let name = self.name;
+        let mut valid = issued.iter().filter(|it| !revoked.contains(&it.serial));
+        if self.certificate().is_none()
+            && valid.any(|it| it.holder == name && it.role == HolderRole::Operator)
+        {
+            ui.error(&format!("warning: {name} has an operator's certificate that is not on this machine, and that stays valid. This command issues one for etcd only. For a new operator's certificate, run `etcd-manager pki issue {name} --renew --for operator`"));
+        }
     }
 
     /// Creates the certificate and the password if they are missing, and writes the settings. Returns the
