@@ -23,7 +23,8 @@ const EMPTY: &str =
     "its data directory is missing or empty; if its disk is only unmounted, mount it instead";
 const DAMAGED: &str = "its data is damaged or outdated, and the other members are healthy";
 const DIVERGENT: &str = "its data differs from that of the majority";
-const BLOCKS_LEARNER: &str = "it must be replaced and holds up the learner; it rejoins afterwards";
+const BLOCKS_LEARNER: &str =
+    "it must be replaced and holds up the learner; it rejoins once that is promoted or removed";
 const RENEWED: &str = "the spec increments its incarnation, so the member is replaced";
 
 /// Plans all membership changes, stopping at the first that must wait.

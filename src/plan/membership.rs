@@ -175,8 +175,9 @@ pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
                 "the spec has incarnation {}, but the member is already at {recorded}",
                 node.incarnation
             );
-            let remedy =
-                format!("check that the spec is not outdated, and set `incarnation = {recorded}`");
+            let remedy = format!(
+                "if your file is outdated, run `etcd-manager spec --write`; otherwise set `incarnation = {recorded}`"
+            );
             return Some(refused(17, text, remedy));
         }
         let others = assessment.spec.nodes.len() > 1;

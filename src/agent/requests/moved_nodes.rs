@@ -33,18 +33,16 @@ pub(crate) enum MoveError {
     )]
     SameMachine { node: String, host: String },
     #[error(
-        "node {node} is on {before}, and its data cannot move to another machine. To create a \
-         new member on {host}, run `etcd-manager member move {node} --host {host}`, which \
-         increments `incarnation`. If the node was moved to {before} and your file is outdated, \
-         run `etcd-manager spec --write` instead"
+        "node {node} is on {before}, and its data cannot move to another machine. If your file is \
+         outdated, run `etcd-manager spec --write`. To create a new member on {host}, run \
+         `etcd-manager member move {node} --host {host}`, which increments `incarnation`"
     )]
     OtherMachine { node: String, before: String, host: String },
     #[error(
         "node {node} is on {before}, and {host} cannot be identified as the same machine: \
-         {cause}. If it is the same, set `host = \"{host}\"` in its agent.toml and restart its \
-         agent. Otherwise run `etcd-manager member move {node} --host {host}` to create a new \
-         member there. If the node was moved to {before} and your file is outdated, run \
-         `etcd-manager spec --write` instead"
+         {cause}. If your file is outdated, run `etcd-manager spec --write`. If it is the same \
+         machine, set `host = \"{host}\"` in its agent.toml and restart its agent. Otherwise run \
+         `etcd-manager member move {node} --host {host}` to create a new member there"
     )]
     Unidentified { node: String, before: String, host: String, cause: Box<IdentifyError> },
 }
