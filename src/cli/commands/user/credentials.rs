@@ -148,7 +148,7 @@ impl<'a> Credentials<'a> {
         if self.certificate().is_none()
             && valid.any(|it| it.holder == name && it.role == HolderRole::Operator)
         {
-            ui.error(&format!("warning: {name} has an operator's certificate that is not on this machine, and that stays valid. This command issues one for etcd only. For a new operator's certificate, run `etcd-manager pki issue {name} --renew --for operator`"));
+            ui.error(&format!("warning: {name} has an operator's certificate that is not on this machine, and that has not been revoked. This command issues one for etcd only. For a new operator's certificate, run `etcd-manager pki issue {name} --renew --for operator`"));
         }
     }
 
