@@ -1,12 +1,13 @@
 //! If a command is interrupted by SIGINT or SIGKILL, the next run completes the change.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use serde_json::Value;
 
 use super::{SOON, member_pids};
 use crate::harness::{
@@ -20,13 +21,22 @@ use crate::harness::{
 
 /// Starts `apply`, and sends `signal` once its output contains `when`.
 fn interrupted(managed: &Managed, signal: Signal, when: &str) -> Result<(Option<i32>, String)> {
+    interrupted_once(managed, signal, |log| log.contains(when))
+}
+
+/// Starts `apply`, and sends `signal` once `is_due` accepts its output.
+fn interrupted_once(
+    managed: &Managed,
+    signal: Signal,
+    is_due: impl Fn(&str) -> bool,
+) -> Result<(Option<i32>, String)> {
     let log = managed.root().join(format!("apply-{signal}.out"));
     let spec = managed.spec().display().to_string();
     let arguments = ["apply".to_owned(), spec];
     let mut process = Process::start(&oracle::manager(), &arguments, &[], &log)?;
     wait::until_blocking(SOON, "the change has reached this step", || {
         let log = process.log();
-        ensure!(log.contains(when), "{when:?} is not in {log:?}");
+        ensure!(is_due(&log), "{log}");
         Ok::<_, anyhow::Error>(())
     })?;
     process.signal(signal)?;
@@ -149,7 +159,9 @@ fn an_interrupted_rolling_restart_finishes_its_step_and_then_holds() -> Result<(
     for (signal, count) in [(Signal::SIGINT, 5001), (Signal::SIGKILL, 5002)] {
         let before = member_pids(&managed.status()?);
         managed.write_spec(&format!("[defaults.flags]\nsnapshot-count = {count}\n"))?;
-        let (code, log) = interrupted(&managed, signal, &phrases::change::restart("n"))?;
+        // A step that has only been announced is cancelled, so wait for its node to exit.
+        let has_exited = |pid: &Value| !Path::new(&format!("/proc/{pid}")).exists();
+        let (code, log) = interrupted_once(&managed, signal, |_| before.iter().any(has_exited))?;
         ensure!(signal == Signal::SIGKILL || code == Some(6), "{code:?}: {log}");
         let held = wait::until_blocking(Duration::from_secs(30), "the agent holds", || {
             let status = managed.status()?;
