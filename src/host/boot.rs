@@ -1,6 +1,7 @@
 //! Boot integration for adopted clusters. The init scripts and systemd units that start etcd are
 //! replaced by ones that start the agent, and are restored when the cluster is released.
 
+pub(crate) mod marks;
 pub mod other_etcd;
 mod replaced;
 mod script;
@@ -367,7 +368,7 @@ mod tests {
             was_enabled: false,
             is_in_force: false,
         };
-        let own = "starts etcd-manager\n";
+        let own = "exec etcd-manager agent\n";
         // Twice, as after an interrupted attempt.
         for file in [&script, &linked, &new, &script, &linked, &new] {
             replaced::put_own(&settings, note.clone(), file, own).unwrap();

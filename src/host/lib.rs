@@ -29,6 +29,7 @@ mod start_error;
 mod storage;
 mod tasks;
 
+pub use boot::marks::{is_own_options_file, is_own_service_file};
 pub use boot::{BootError, other_etcd, service::agent_pid_file};
 pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,

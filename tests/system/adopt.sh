@@ -34,6 +34,7 @@ if [ "$how" = script ]; then
 # Default-Stop: 0 1 6
 # Short-Description: by hand
 ### END INIT INFO
+# To be replaced by etcd-manager.
 case \$1 in
     start) nohup /usr/local/bin/etcd $(echo $flags) >>/var/log/etcd.log 2>&1 </dev/null & ;;
     stop) pkill -x etcd ;;
@@ -44,8 +45,8 @@ END
 else
     start_file=$work/root/etc/systemd/system/etcd.service
     # A drop-in, as `systemctl edit` creates it.
-    mkdir "$start_file.d"; printf '[Service]\nLimitNOFILE=12345\n' >"$start_file.d/override.conf"
-    printf '[Service]\nType=notify\nExecStart=/usr/local/bin/etcd %s\nRestart=always\n[Install]\nWantedBy=multi-user.target\n' "$(echo $flags)" >"$start_file"
+    mkdir "$start_file.d"; printf '# Until etcd-manager takes over.\n[Service]\nLimitNOFILE=12345\n' >"$start_file.d/override.conf"
+    printf '# To be replaced by etcd-manager.\n[Service]\nType=notify\nExecStart=/usr/local/bin/etcd %s\nRestart=always\n[Install]\nWantedBy=multi-user.target\n' "$(echo $flags)" >"$start_file"
 fi
 cp "$start_file" "$work/started"
 boot

@@ -13,10 +13,8 @@ use disk::{replace, replace_keeping};
 use serde::{Deserialize, Serialize};
 use spec::DataPaths;
 
-use crate::host::HostSettings;
+use crate::{boot::marks::is_own_service_file, host::HostSettings};
 
-/// The text by which the manager's own files are recognised.
-pub(crate) const OWN_MARK: &str = "etcd-manager";
 /// Directory within the state directory that holds each copy under its original path.
 const KEPT: &str = "replaced";
 /// Suffix of the note next to a copy.
@@ -70,7 +68,7 @@ impl Before {
 /// Whether `path` is one of the manager's own files.
 pub(crate) fn is_own(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
-    is_file && fs::read_to_string(path).is_ok_and(|text| text.contains(OWN_MARK))
+    is_file && fs::read_to_string(path).is_ok_and(|text| is_own_service_file(&text))
 }
 
 /// Saves the original and writes `own` in its place. Does nothing if the file is already replaced.

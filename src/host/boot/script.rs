@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    boot::{replaced::OWN_MARK, service::Service},
+    boot::{marks::is_own_service_file, service::Service},
     host::HostSettings,
 };
 
@@ -46,7 +46,7 @@ fn scripts(directory: &str, data_dir: &Path, may_guess: bool) -> Vec<PathBuf> {
         // The literal path may be only a prefix, as in `$DATA_DIR/etcd`.
         let may_be_it = |dir: &&str| Path::new(data_dir.as_ref()).starts_with(dir);
         let is_open = may_guess && path.ends_with("etcd") && data_dirs(&text).iter().all(may_be_it);
-        !text.contains(OWN_MARK) && (is_open || names(&text, &data_dir))
+        !is_own_service_file(&text) && (is_open || names(&text, &data_dir))
     };
     let paths = items.flatten().filter_map(|item| fs::canonicalize(item.path()).ok());
     paths.filter(is_meant).collect()
@@ -78,7 +78,7 @@ pub(crate) fn is_agent_started() -> bool {
     let is_own = |path: PathBuf| {
         let is_small =
             fs::metadata(&path).is_ok_and(|it| it.is_file() && it.len() <= SCRIPT_BYTES_MAX);
-        is_small && fs::read_to_string(path).is_ok_and(|text| text.contains(OWN_MARK))
+        is_small && fs::read_to_string(path).is_ok_and(|text| is_own_service_file(&text))
     };
     let scripts = DIRS.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     scripts.map(|item| item.path()).any(is_own)

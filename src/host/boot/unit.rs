@@ -12,9 +12,7 @@ use supervise::{child, discover::has_shim};
 
 use crate::{
     boot::{
-        replaced::{OWN_MARK, is_own},
-        script,
-        service::Service,
+        marks::is_own_service_file, replaced::is_own, script, service::Service,
         settings::UnitSettings,
     },
     host::HostSettings,
@@ -94,7 +92,7 @@ fn is_alias(path: &Path) -> bool {
 /// The file of `etcd.service`, if that is another installation's and starts at boot.
 pub(crate) fn enabled_foreign_etcd() -> Option<PathBuf> {
     let file = paths(NODES, "").into_iter().find(|file| file.exists())?;
-    let is_foreign = fs::read_to_string(&file).is_ok_and(|text| !text.contains(OWN_MARK));
+    let is_foreign = fs::read_to_string(&file).is_ok_and(|text| !is_own_service_file(&text));
     let is_wanted = |dir: &str| Path::new(dir).join("multi-user.target.wants").join(NODES).exists();
     // `is-enabled` does not report on a unit that was generated from an init script.
     let is_enabled = || {
@@ -164,7 +162,7 @@ fn is_ours(name: &str) -> bool {
     }
     let text = |dir: &&str| fs::read_to_string(Path::new(dir).join(name)).ok();
     current_service().is_some()
-        && OTHERS.iter().find_map(text).is_some_and(|it| it.contains(OWN_MARK))
+        && OTHERS.iter().find_map(text).is_some_and(|it| is_own_service_file(&it))
 }
 
 fn unit_of_process(pid: i32) -> Option<String> {

@@ -75,7 +75,8 @@ impl Manual {
             flags.collect::<Vec<_>>().join(" ")
         };
         let text = format!(
-            "#!/bin/sh\ncase $1 in\nstart) nohup {} {options} >>{log} 2>&1 </dev/null & echo $! >{log}.pid ;;\n\
+            "#!/bin/sh\n# To be replaced by etcd-manager.\n\
+             case $1 in\nstart) nohup {} {options} >>{log} 2>&1 </dev/null & echo $! >{log}.pid ;;\n\
              stop) kill $(cat {log}.pid) ;;\nesac\n",
             self.etcd.display(),
             log = log.display()

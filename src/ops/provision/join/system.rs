@@ -153,7 +153,7 @@ fn unit_file(unit: &str) -> Option<PathBuf> {
 
 /// Whether a unit or script exists and belongs to another etcd installation.
 fn is_foreign(file: &Path) -> bool {
-    fs::read(file).is_ok_and(|text| !String::from_utf8_lossy(&text).contains("etcd-manager"))
+    fs::read(file).is_ok_and(|text| !host::is_own_service_file(&String::from_utf8_lossy(&text)))
 }
 
 /// Fails if a path cannot be written into a unit or a shell script as it is.
@@ -258,7 +258,7 @@ pub(super) fn select_config(disk: &dyn Disk, config: &Path) -> Result<bool, Fail
         let text = read(Path::new(file))?.unwrap_or_default();
         // Another etcd's flags must be overridden, and not carried over to the agent.
         let has_foreign_flags = file != SETTINGS[2]
-            && is_foreign(Path::new(file))
+            && !host::is_own_options_file(&text)
             && text.lines().any(|line| line.trim().starts_with("DAEMON_ARGS="));
         texts.push(if has_foreign_flags { "DAEMON_ARGS=".to_owned() } else { text });
     }

@@ -37,7 +37,8 @@ if [ -d /run/systemd/system ]; then
     report systemd yes
     systemctl cat etcd-manager.service >/dev/null && report service yes
 else
-    grep -q etcd-manager /etc/init.d/etcd && report service yes
+    grep -Eq '^# processname: etcd-manager|^[^#]*(bin/etcd-manager|etcd-manager agent)' /etc/init.d/etcd &&
+        report service yes
 fi
 [ -e /run/etcd-manager.restart ] && report restart yes
 report host "$(setting host)"
