@@ -134,7 +134,7 @@ impl Ui {
         lines: Streaming<Progress>,
         output: Output,
     ) -> Result<Outcome, Failure> {
-        let interrupted = "interrupted; the agent finishes the current step and then stops. Run the same command to resume";
+        let interrupted = "interrupted; the agent finishes the current step and starts no other. Run the same command to resume";
         self.follow_with_message(interrupted, lines, output).await
     }
 
@@ -144,7 +144,7 @@ impl Ui {
         lines: Streaming<Progress>,
         output: Output,
     ) -> Result<Outcome, Failure> {
-        let interrupted = "interrupted; the agent finishes the current step and then stops. Run `etcd-manager apply` to resume";
+        let interrupted = "interrupted; the agent finishes the current step and starts no other. Run `etcd-manager apply` to resume";
         self.follow_with_message(interrupted, lines, output).await
     }
 

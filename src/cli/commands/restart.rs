@@ -16,7 +16,7 @@ use wire::agentpb::{RestartRequest, agent_client::AgentClient};
 
 use crate::{options::RequestArgs, requests::agent_to_ask, ui::Ui};
 
-const INTERRUPTED: &str = "interrupted; the agent finishes the current step and then stops";
+const INTERRUPTED: &str = "interrupted; the agent finishes the current step and starts no other";
 
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
