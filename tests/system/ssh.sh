@@ -168,7 +168,7 @@ copies() {
     expect 1 apply first.toml --ssh root --copy etcd --copy backup.key; mentions 'Read-only file system'
     rm "$work/1/root/etc/systemd/system/etcd-manager.service.d/test.conf"
     sed -i 's|/etc/etcd-manager/pki|/etc/etcd/pki|' "$home/cluster.toml"
-    expect 0 apply --ssh root --copy etcd --copy backup.key
+    expect 0 apply --ssh root --copy etcd --copy backup.key; mentions '^warning: 10.0.0.2: .*service etcd-nodes'
     eventually "the cluster is healthy" healthy 3
     expect 0 backup create
     [ "$(on 2 stat -c %a /etc/etcd-manager/backup.key)" = 600 ] || failed "the key is not private"

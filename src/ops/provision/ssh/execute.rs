@@ -89,7 +89,9 @@ impl Execution<'_> {
             enrol::token_for(self.spec, host.name(), self.is_outside, self.files, self.environment);
         let token = token.map_err(|failure| failure.text)?.text();
         let joined = install::join(&host.session, &host.survey.dir, &token).await;
-        joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;
+        for warning in joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))? {
+            reporter.error(&format!("warning: {}: {warning}", host.name()));
+        }
         note(reporter, self.output, &format!("{}: started the agent", host.name()));
         self.copy(host, reporter).await
     }

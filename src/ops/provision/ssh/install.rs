@@ -99,8 +99,14 @@ pub(super) async fn restart(session: &Session) -> Result<(), SshError> {
     session.run(RESTART, &[], &[], SCRIPT_MAX).await.map(drop)
 }
 
-pub(super) async fn join(session: &Session, dir: &str, token: &str) -> Result<(), SshError> {
-    session.run(JOIN, &[dir], &[token.as_bytes(), b"\n"], SCRIPT_MAX).await.map(drop)
+/// Runs `join`, and returns its warnings.
+pub(super) async fn join(
+    session: &Session,
+    dir: &str,
+    token: &str,
+) -> Result<Vec<String>, SshError> {
+    let output = session.run(JOIN, &[dir], &[token.as_bytes(), b"\n"], SCRIPT_MAX).await?;
+    Ok(output.lines().filter_map(|it| it.strip_prefix("warning: ")).map(str::to_owned).collect())
 }
 
 /// The command that restores the previous programs on a host.
