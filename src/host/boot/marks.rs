@@ -21,7 +21,7 @@ pub fn is_own_service_file(text: &str) -> bool {
         let pid_file = code.strip_prefix("PIDFile=").and_then(|path| path.rsplit('/').next());
         HEADERS.iter().any(|header| line.starts_with(header))
             || pid_file.is_some_and(|name| name.starts_with("etcd-manager"))
-            || code.contains("bin/etcd-manager")
+            || (code.starts_with("DAEMON=") && code.ends_with("/etcd-manager"))
             || code.contains("etcd-manager agent")
     })
 }
@@ -29,8 +29,11 @@ pub fn is_own_service_file(text: &str) -> bool {
 /// Whether a file such as `/etc/default/etcd` holds the agent's options.
 #[must_use]
 pub fn is_own_options_file(text: &str) -> bool {
-    text.contains("etcd-manager-agent(1)")
-        || text.lines().any(|line| without_comment(line).contains("etcd-manager"))
+    let names_settings = |code: &str| {
+        let options = ["--file ", "--file=", "--config ", "--config="];
+        code.contains("etcd-manager") && options.iter().any(|option| code.contains(option))
+    };
+    text.contains("etcd-manager-agent(1)") || text.lines().map(without_comment).any(names_settings)
 }
 
 fn without_comment(line: &str) -> &str {
@@ -66,10 +69,12 @@ mod tests {
         for text in [
             "# TODO: use /usr/bin/etcd-manager agent\nexec etcd\n",
             "ExecStart=/home/ops/etcd-manager/etcd\nPIDFile=/run/etcd-manager/etcd.pid\n",
+            "ExecStartPost=/usr/local/bin/etcd-manager-notify\nExecStop=/usr/bin/etcd-manager status\n",
             "[Unit]\nConflicts=etcd-manager.service\n",
         ] {
             assert!(!is_own_service_file(text), "{text}");
         }
         assert!(!is_own_options_file("# Until etcd-manager takes over.\nDAEMON_ARGS=--name=a\n"));
+        assert!(!is_own_options_file("DAEMON_ARGS='--config-file /srv/etcd-manager/etcd.yml'\n"));
     }
 }

@@ -35,7 +35,7 @@ const UNIT_MARK: &str = "Documentation=man:etcd-manager(1)";
 /// How the drop-ins of an adoption start.
 const DROP_IN_MARKS: [&str; 2] =
     ["# Written by etcd-manager: settings of the adopted", "# Emptied by etcd-manager"];
-const SCRIPT_MARK: &str = "etcd-manager.pid";
+const SCRIPT_MARK: &str = "# processname: etcd-manager";
 const PROGRAMS: [&str; 5] = [
     ".etcd-manager-unconfirmed",
     "etcd-node.previous",
