@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn mentioning_the_manager_does_not_make_a_file_its_own() {
         for text in [
-            "# TODO: use /usr/bin/etcd-manager agent\nexec etcd\n",
+            "# Later, use /usr/bin/etcd-manager agent\nexec etcd\n",
             "ExecStart=/home/ops/etcd-manager/etcd\nPIDFile=/run/etcd-manager/etcd.pid\n",
             "ExecStartPost=/usr/local/bin/etcd-manager-notify\nExecStop=/usr/bin/etcd-manager status\n",
             "[Unit]\nConflicts=etcd-manager.service\n",
