@@ -1,7 +1,7 @@
 //! Chooses the one next step that `status` recommends. Pure.
 
 use backup::BackupId;
-use control::ControlState;
+use control::{ControlState, GoalOutcome};
 use plan::{Action, DataDir, Fact, Observation, Plan, Process};
 use spec::{ClusterSpec, RecoveryMode};
 
@@ -290,6 +290,15 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     with_quorum(report, situation)
 }
 
+fn start_text(report: &StatusReport) -> &'static str {
+    let interrupted = host::serde_name(&GoalOutcome::Interrupted);
+    if report.last.as_ref().is_some_and(|it| it.goal == "stop" && it.outcome == interrupted) {
+        "the last `stop` was interrupted. Repeat it to finish, or start the stopped nodes"
+    } else {
+        "start the nodes that were stopped"
+    }
+}
+
 /// The next step if no recovery is needed.
 fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     let now = if situation.has_windows { " --now" } else { "" };
@@ -326,7 +335,7 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
         let is_rest_healthy =
             report.members.iter().all(|it| it.health == "healthy" || stopped.contains(&it.name));
         let nodes = if unstartable.is_empty() && is_rest_healthy { "" } else { &startable };
-        return Some(Advice::run("start the nodes that were stopped", &format!("start{nodes}")));
+        return Some(Advice::run(start_text(report), &format!("start{nodes}")));
     }
     if !unstartable.is_empty() {
         let is_formed = report.bootstrap.as_deref() == Some("formed");
@@ -480,7 +489,7 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::report;
+    use crate::status::{LastRequest, tests::report};
 
     #[test]
     fn a_missing_data_directory_is_named_before_apply_replaces_its_member() {
@@ -518,6 +527,18 @@ mod tests {
         assert_eq!(advise(&[]), "etcd-manager start");
         assert_eq!(advise(&["n1"]), "etcd-manager start n2");
         assert_eq!(advise(&["n1", "n2"]), "etcd-manager apply cluster.toml");
+    }
+
+    #[test]
+    fn the_advice_to_start_mentions_an_interrupted_stop() {
+        let mentions = |goal: &str, outcome: &str| {
+            let (goal, outcome) = (goal.to_owned(), outcome.to_owned());
+            let last =
+                Some(LastRequest { goal, outcome, reason: String::new(), rolled_back: None });
+            start_text(&StatusReport { last, ..report() }).contains("interrupted")
+        };
+        assert!(mentions("stop", "held"));
+        assert!(!mentions("stop", "reached") && !mentions("restart", "held"));
     }
 
     #[test]
