@@ -207,8 +207,8 @@ async fn a_database_that_would_outgrow_its_quota_is_not_converted() -> Result<()
     let node = &mut cluster.nodes[0];
     node.stop()?;
     // An almost empty store is larger than stock etcd's database without its preallocated end.
-    let database = node.data_dir().join("member/snap/db");
-    fs::OpenOptions::new().write(true).open(database)?.set_len(32 << 10)?;
+    let used = bolt::Reader::open(&RealDisk, &database(node))?.bytes();
+    fs::OpenOptions::new().write(true).open(database(node))?.set_len(used)?;
     node.set_flag("--quota-backend-bytes", "16384");
     exits(5, &offline(node, "convert", &[QUOTA])?);
     exits(2, &offline(node, "convert", &["--quota-backend-bytes=lots"])?);
