@@ -183,7 +183,9 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     let paths_of = |name: &str| sources.paths_of(name, spec).filter(|_| asks);
     compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, paths_of)
         .await;
-    facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);
+    let is_leaving =
+        |name: &str| spec.node(name).zip(sources.own).is_some_and(|(node, own)| node.host != own);
+    facts.reports = report::reports_of(&sources.nodes, &facts.nodes, is_leaving, sources.now);
     facts
 }
 

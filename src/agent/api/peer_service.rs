@@ -149,7 +149,7 @@ impl Peers for PeerService {
         let received_ms = base::unix_ms(clock.wall());
         let caller = Caller::of_request(&request);
         self.evaluate(caller.as_ref(), "Look", None).await?;
-        let facts = self.observe(caller.as_ref(), request.into_inner()).await?;
+        let facts = self.observe(request.into_inner()).await?;
         let facts =
             serde_json::to_string(&facts).map_err(|error| Status::internal(error.to_string()))?;
         let answered_ms = base::unix_ms(clock.wall());
@@ -230,11 +230,7 @@ impl Peers for PeerService {
 
 impl PeerService {
     /// Handles an authorized `ObservationTarget`.
-    pub(crate) async fn observe(
-        &self,
-        caller: Option<&Caller>,
-        request: LookRequest,
-    ) -> Result<HostFacts, Status> {
+    pub(crate) async fn observe(&self, request: LookRequest) -> Result<HostFacts, Status> {
         let LookRequest { group, min_index, text, source, dry_run } = request;
         if self.cluster.control.membership().is_some() || group != 0 {
             self.check_group(group)?;
@@ -252,10 +248,7 @@ impl PeerService {
         } else {
             let loaded = spec::parse(source.as_ref(), &text)
                 .map_err(|errors| Status::invalid_argument(errors.to_string()))?;
-            if self.cluster.control.membership().is_none() {
-                let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
-                authorize::speaks_for_itself(caller, hosts)?;
-            }
+            // The spec need not list the caller: the leader's own node may be moving to this host.
             self.check_cluster(&loaded.spec.name)?;
             // Only nodes of the committed spec are supervised, never those of a draft.
             self.cluster.host.keep_nodes(desired.ok().flatten().as_deref()).await;

@@ -70,7 +70,7 @@ impl Network for AgentNetwork {
     ) -> Result<(HostFacts, (u64, u64)), PeerError> {
         self.call(host, |peer| async move {
             let received_ms = peer.cluster.now_ms();
-            Ok((peer.observe(None, request).await?, (received_ms, peer.cluster.now_ms())))
+            Ok((peer.observe(request).await?, (received_ms, peer.cluster.now_ms())))
         })
         .await
     }

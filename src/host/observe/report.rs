@@ -234,6 +234,7 @@ pub fn serde_name<T: Serialize>(value: &T) -> String {
 pub(crate) fn reports_of(
     kept: &BTreeMap<String, (NodeState, Probe)>,
     observed: &[NodeObservation],
+    is_leaving: impl Fn(&str) -> bool,
     now: SystemTime,
 ) -> Vec<MemberReport> {
     let report = |observed: &NodeObservation| {
@@ -242,7 +243,9 @@ pub(crate) fn reports_of(
         answered(&mut member, probe, observed);
         let run = state.phase.running();
         member.certificate = run.and_then(|run| first_certificate_to_expire(&run.launch, now));
-        if let (Some(shown), Some(bad)) = (&mut member.certificate, &observed.bad_certificates) {
+        // For a node that is moving, the spec names files that exist only on its new host.
+        let bad = observed.bad_certificates.as_ref().filter(|_| !is_leaving(&observed.name));
+        if let (Some(shown), Some(bad)) = (&mut member.certificate, bad) {
             shown.warning = Some(bad.clone());
         }
         Some(member)

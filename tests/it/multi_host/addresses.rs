@@ -186,6 +186,30 @@ fn a_move_onto_existing_data_is_refused_before_the_member_is_removed() -> Result
     Ok(())
 }
 
+/// The leader must be able to inspect the new host with a spec that no longer lists its own.
+#[test]
+fn the_node_of_the_leader_agent_moves_to_a_new_host() -> Result<()> {
+    let hosts = Hosts::new(Profile { spare: 1, ..Profile::with("") })?;
+    let leader = hosts.leader()?;
+    let node = hosts.node(leader);
+    let ask = ["member", "move", &node, "--host", "10.0.34.18", "--timeout", "120s"];
+    hosts.succeed(&[&ask[..], &["--dry-run"]].concat())?;
+    let warnings = std::thread::scope(|scope| {
+        let moving = scope.spawn(|| hosts.succeed(&ask));
+        let mut warnings = Vec::new();
+        while !moving.is_finished() {
+            if let Ok(status) = hosts.status_of(leader) {
+                warnings.push(member(&status, &node)?["certificate"]["warning"].clone());
+            }
+        }
+        moving.join().ok().context("the move panicked")?.map(|_| warnings)
+    })?;
+    ensure!(!warnings.is_empty() && warnings.iter().all(Value::is_null), "{warnings:?}");
+    let status = hosts.await_converged(18)?;
+    ensure!(member(&status, &node)?["peer_urls"][0] == "https://10.0.34.18:2380", "{status:#}");
+    are_healthy(&status, 3)
+}
+
 /// Moves a node off a dead machine, and then off a healthy one.
 #[test]
 fn soak_a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
