@@ -113,8 +113,11 @@ impl DeltaState {
 
     /// Notes an error. It becomes a warning if the recorder makes no progress.
     pub(crate) fn fail(&mut self, reason: String) {
-        if self.failure.as_ref() != Some(&reason) {
+        // Retries alternate between members, so the reason can change several times a second.
+        if self.failure.is_none() {
             tracing::info!("delta recording is interrupted: {reason}");
+        } else {
+            tracing::debug!("delta recording is still interrupted: {reason}");
         }
         self.failure = Some(reason);
     }
