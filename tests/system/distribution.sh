@@ -66,7 +66,7 @@ scenario_join() {
 boot
 install "$server"
 # The agent's unit reads a variable of the same name.
-printf '# Until etcd-manager takes over.\nDAEMON_ARGS="--snapshot-count 7000"\nNOTES=/srv/etcd-manager/notes\n' >>"$work/root/etc/default/etcd"
+printf '# Until etcd-manager takes over; see etcd-manager-agent(1).\nDAEMON_ARGS="--snapshot-count 7000"\nNOTES=/srv/etcd-manager/notes\n' >>"$work/root/etc/default/etcd"
 expect 0 restart
 seen "Debian's etcd runs" stock; before=$(stock)
 cp "$package" "$work/root/pkg/manager.deb"

@@ -37,7 +37,7 @@ if [ -d /run/systemd/system ]; then
     report systemd yes
     systemctl cat etcd-manager.service >/dev/null && report service yes
 else
-    grep -Eq '^# processname: etcd-manager|^DAEMON=.*/etcd-manager$|^[^#]*etcd-manager agent' /etc/init.d/etcd &&
+    grep -Eq '^# processname: etcd-manager|^DAEMON=.*/etcd-manager$|^[^#;]*(/etcd-manager agent|etcd-manager agent --)' /etc/init.d/etcd &&
         report service yes
 fi
 [ -e /run/etcd-manager.restart ] && report restart yes
