@@ -293,7 +293,7 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
 fn start_text(report: &StatusReport) -> &'static str {
     let interrupted = host::serde_name(&GoalOutcome::Interrupted);
     if report.last.as_ref().is_some_and(|it| it.goal == "stop" && it.outcome == interrupted) {
-        "the last `stop` was interrupted. Repeat it to finish, or start the stopped nodes"
+        "the last `stop` was interrupted. Repeat it with the same arguments to finish, or start the stopped nodes"
     } else {
         "start the nodes that were stopped"
     }
