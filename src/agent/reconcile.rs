@@ -408,7 +408,9 @@ impl Reconciler {
                 active.progress.note(drift.to_string()).await;
             }
         }
-        let outcome = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
+        let mut lost = self.cluster.control.state().lost.clone();
+        lost.retain(|name, host| spec.node(name).is_some_and(|node| node.host == *host));
+        let outcome = match without_steps(goal, plan, &lost, late) {
             StepOutcome::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
                 let pending = Box::pin(self.await_cluster_version(active, observation)).await;
                 let line = line + pending.as_deref().unwrap_or_default();

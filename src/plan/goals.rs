@@ -248,9 +248,6 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
         .collect();
     let position = |name: &str| assessment.spec.nodes.iter().position(|node| node.name == name);
     order.sort_by_key(|name| (Some(*name) == leader, position(name), *name));
-    let lost = |name: &str| assessment.spec.node(name).filter(|it| is_on_lost_host(assessment, it));
-    // Skipping every node would report success although nothing was stopped.
-    let are_all_lost = nodes.iter().all(|name| lost(name).is_some());
     for name in order {
         match assessment.observed(name).map(|observed| &observed.process) {
             Some(Fact::Known(Process::Stopped { .. } | Process::Removed))
@@ -262,11 +259,10 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
             }
             Some(Fact::Unknown(reason)) => {
                 let text = format!("cannot determine whether it is running: {reason}");
-                forecast.notes.push(match lost(name).map(assessment::lost_host_note) {
-                    Some(note) if are_all_lost => Note { kind: NoteKind::Blocked, ..note },
-                    Some(note) => note,
-                    None => about(name, NoteKind::Wait, text, ""),
-                });
+                let lost =
+                    assessment.spec.node(name).filter(|node| is_on_lost_host(assessment, node));
+                let unknown = || about(name, NoteKind::Wait, text, "");
+                forecast.notes.push(lost.map_or_else(unknown, assessment::lost_host_note));
             }
             Some(Fact::Known(_)) => {
                 restart::hand_over(assessment, &mut forecast, name, &|other| {

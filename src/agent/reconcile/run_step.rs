@@ -73,6 +73,19 @@ pub(crate) fn without_steps(
     late: bool,
 ) -> StepOutcome {
     if plan.is_converged() {
+        let is_skipped = |node: &String| {
+            lost.contains_key(node) && plan.notes.iter().any(|it| it.node.as_ref() == Some(node))
+        };
+        let has_done_nothing = match goal {
+            Goal::Stop { nodes } | Goal::Start { nodes } => {
+                !nodes.is_empty() && nodes.iter().all(is_skipped)
+            }
+            Goal::Restart { node, .. } => is_skipped(node),
+            Goal::Converge(_) | Goal::Destroy { .. } => false,
+        };
+        if has_done_nothing {
+            return StepOutcome::Over(GoalOutcome::Failed, plan.notes_of(NoteKind::Drift));
+        }
         let reached = match goal {
             Goal::Converge(_) => "converged",
             Goal::Stop { .. } => "stopped; membership and data are unchanged",

@@ -65,7 +65,18 @@ async fn restart_all(
         );
         return Err(Failure::new(REFUSED, text));
     }
-    let mut left: BTreeSet<String> = members.iter().map(|member| member.name.clone()).collect();
+    // A node on a host that was confirmed lost stays in the spec.
+    let (absent, present): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| member.id.is_none() && member.health == "unknown");
+    let mut left: BTreeSet<String> = present.iter().map(|member| member.name.clone()).collect();
+    if left.is_empty() {
+        return Err(Failure::failed(
+            "no member is reachable; run `etcd-manager status` for the cause",
+        ));
+    }
+    for MemberReport { name, .. } in absent {
+        ui.error(&format!("skipping {name}: it is not a member, and its host is unreachable"));
+    }
     while let Some(node) = next(&members, &left) {
         left.remove(&node);
         let request = RestartRequest { node, timeout_ms: request_args.timeout_ms() };

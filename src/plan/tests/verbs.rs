@@ -75,12 +75,7 @@ fn stop_waits_for_an_unreachable_host_unless_it_was_confirmed_lost() {
 
     fixture.history.lost.insert("n3".to_owned(), fixture.spec.nodes[2].host.clone());
     let plan = fixture.plan(&goal);
-    assert!(plan.has(NoteKind::Blocked) && !plan.has(NoteKind::Wait), "{plan:?}");
-    let plan = fixture.plan(&Goal::Stop { nodes: names(&["n2", "n3"]) });
-    assert!(
-        !plan.steps.is_empty() && plan.notes.len() == 1 && plan.has(NoteKind::Drift),
-        "{plan:?}"
-    );
+    assert!(plan.is_converged() && plan.notes.len() == 1, "{plan:?}");
     let destroy = Goal::Destroy { cluster: fixture.spec.name.clone() };
     assert!(!fixture.plan(&destroy).is_converged());
 }

@@ -106,6 +106,12 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     ensure!(output.code == 0 && !output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
     let again = expect("recover --lost n1,n2 --yes --accept-loss any", 0)?;
     assert_eq!(expect("report 2", 2)?.out, "", "there was only one recovery");
+    for verb in ["stop", "start", "restart"] {
+        expect(&format!("{verb} n1"), 1)?;
+    }
+    for command in ["stop", "start", "restart --all"] {
+        expect(command, 0)?;
+    }
     let applied = expect("apply", 0)?;
     assert_eq!(stranded(&applied), [true, true], "{applied:?}");
     for line in again.out.lines().filter_map(|line| line.strip_prefix("  etcd-manager ")) {
