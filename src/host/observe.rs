@@ -66,6 +66,11 @@ struct Sources<'a> {
 }
 
 impl Sources<'_> {
+    /// Whether the spec places the node on another host.
+    fn is_leaving(&self, name: &str, spec: &ClusterSpec) -> bool {
+        spec.node(name).zip(self.own).is_some_and(|(node, own)| node.host != own)
+    }
+
     fn paths_of(&self, name: &str, spec: &ClusterSpec) -> Option<DataPaths> {
         let process = self.nodes.get(name).map(|(process, _)| process);
         node_paths(self.disk, name, process, spec, self.state)
@@ -166,11 +171,6 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
         }
     }
     host.programs.add(&host.settings.manager, &mut facts.nodes, spec, allow, asks).await;
-    let is_upgrade = |node: &NodeObservation| {
-        let status = node.status.known();
-        let desired = node.program.known();
-        status.zip(desired).is_some_and(|(status, desired)| status.version != *desired)
-    };
     // Only when needed: with authentication on, each request adds a line to the member's log.
     let is_draft = target != ObservationTarget::Desired && asks;
     if is_draft || *host.hot.borrow() && facts.nodes.iter().any(is_upgrade) {
@@ -183,10 +183,14 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     let paths_of = |name: &str| sources.paths_of(name, spec).filter(|_| asks);
     compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, paths_of)
         .await;
-    let is_leaving =
-        |name: &str| spec.node(name).zip(sources.own).is_some_and(|(node, own)| node.host != own);
+    let is_leaving = |name: &str| sources.is_leaving(name, spec);
     facts.reports = report::reports_of(&sources.nodes, &facts.nodes, is_leaving, sources.now);
     facts
+}
+
+fn is_upgrade(node: &NodeObservation) -> bool {
+    let versions = node.status.known().zip(node.program.known());
+    versions.is_some_and(|(status, desired)| status.version != *desired)
 }
 
 /// Observes this host's nodes from their records, when no agent is running.
