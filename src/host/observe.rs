@@ -27,7 +27,7 @@ use crate::{
     host::{Host, HostSettings, Node},
     observe::{
         member_list::members,
-        node::{health_fact, mismatch, of_this_process, process_fact, status_fact},
+        node::{health_fact, of_this_process, process_fact, status_fact, without_impostor},
         paths::{cannot_listen, node_paths, storage, target},
         report::HostFacts,
     },
@@ -418,23 +418,6 @@ fn bad_certificates(spec: &ClusterSpec, node: &NodeSpec, now: SystemTime) -> Opt
 
 fn recorded_member(state: &ControlState, name: &str) -> Option<MemberId> {
     state.node(name).and_then(NodeRecord::member).map(|(_, member)| member)
-}
-
-/// Discards the status and health if a different member answers on the node's port. If the data
-/// directory has vanished under a running node, the recorded member is expected.
-fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> NodeObservation {
-    let answering = node.status.known().map(|status| status.member);
-    let own = match node.data_dir {
-        Fact::Known(DataDir::Formed { member, .. }) => Some(member),
-        Fact::Known(DataDir::Empty) => recorded,
-        _ => None,
-    };
-    if let Some(answering) = answering.filter(|answering| Some(*answering) != own) {
-        let reason = mismatch(&node.name, answering, own, recorded);
-        node.status = Fact::Unknown(reason.clone());
-        node.health = Fact::Known(Health::Unhealthy(reason));
-    }
-    node
 }
 
 fn data_dir_fact(disk: &dyn Disk, paths: Option<DataPaths>) -> Fact<DataDir> {

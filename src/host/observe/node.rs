@@ -5,7 +5,7 @@ use std::{path::Path, time::SystemTime};
 
 use base::MemberId;
 use control::ControlState;
-use plan::{Fact, Health, MemberStatus, Process, Role, RunningProcess};
+use plan::{DataDir, Fact, Health, MemberStatus, NodeObservation, Process, Role, RunningProcess};
 use spec::{Binary, ClusterSpec};
 use supervise::{Cause, NodeState, Phase, RunRecord, process::bundles_digest};
 
@@ -77,8 +77,28 @@ pub(crate) fn process_fact(
     })
 }
 
+/// Discards the status and health if a different member answers on the node's port. If the data
+/// directory has vanished under a running node, the recorded member is expected.
+pub(crate) fn without_impostor(
+    mut node: NodeObservation,
+    recorded: Option<MemberId>,
+) -> NodeObservation {
+    let answering = node.status.known().map(|status| status.member);
+    let own = match node.data_dir {
+        Fact::Known(DataDir::Formed { member, .. }) => Some(member),
+        Fact::Known(DataDir::Empty) => recorded,
+        _ => None,
+    };
+    if let Some(answering) = answering.filter(|answering| Some(*answering) != own) {
+        let reason = mismatch(&node.name, answering, own, recorded);
+        node.status = Fact::Unknown(reason.clone());
+        node.health = Fact::Known(Health::Unhealthy(reason));
+    }
+    node
+}
+
 /// Explains why the member that answers on a node's port is not the one in its data directory, `stored`.
-pub(crate) fn mismatch(
+fn mismatch(
     node: &str,
     answering: MemberId,
     stored: Option<MemberId>,
