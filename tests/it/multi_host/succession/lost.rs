@@ -109,7 +109,7 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     for verb in ["stop", "start", "restart"] {
         expect(&format!("{verb} n1"), 1)?;
     }
-    for command in ["stop", "start", "restart --all"] {
+    for command in ["stop --yes", "start", "restart --all --yes"] {
         expect(command, 0)?;
     }
     let applied = expect("apply", 0)?;
