@@ -368,7 +368,7 @@ mod tests {
             was_enabled: false,
             is_in_force: false,
         };
-        let own = "exec etcd-manager agent\n";
+        let own = "exec etcd-manager agent --auto\n";
         // Twice, as after an interrupted attempt.
         for file in [&script, &linked, &new, &script, &linked, &new] {
             replaced::put_own(&settings, note.clone(), file, own).unwrap();
