@@ -132,7 +132,8 @@ fn outage(report: &StatusReport, nodes: &[String]) -> Option<&'static str> {
     }
     let voters = || report.members.iter().filter(|it| it.role.as_deref() != Some("learner"));
     let healthy = || voters().filter(|member| member.health == "healthy");
-    let quorum = voters().count() / 2 + 1;
+    // The report also lists nodes that do not vote, such as those that a recovery left out.
+    let quorum = usize::try_from(report.quorum.voters / 2 + 1).unwrap_or(usize::MAX);
     let staying = healthy().filter(|member| !is_in(nodes, &member.name)).count();
     (healthy().count() >= quorum && staying < quorum)
         .then_some("leaves no quorum; clients get no service until `etcd-manager start`")
@@ -149,4 +150,20 @@ fn ask(cluster: &str, dangers: &[String], ui: &mut Ui) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(REFUSED, "not confirmed; nothing was changed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_do_not_vote_do_not_hide_the_loss_of_quorum() {
+        let text = include_str!("../../../tests/compat/testdata/23db566/said/status.json");
+        let mut report: StatusReport = serde_json::from_str(text).unwrap();
+        report.members.push(host::unknown_member("absent"));
+        let first = [report.members[0].name.clone()];
+        assert_eq!(outage(&report, &first), None);
+        report.members[1].health = "unhealthy".to_owned();
+        assert!(outage(&report, &first).is_some());
+    }
 }
