@@ -141,7 +141,8 @@ impl StatusReport {
     #[must_use]
     pub fn unknown_voters_remark(&self) -> String {
         // The report also lists nodes that do not vote. One on a lost host has no member ID.
-        let unknown = self.members.iter().filter(|it| it.health == "unknown" && it.id.is_some());
+        let voters = self.members.iter().filter(|it| it.id.is_some() && !it.learner);
+        let unknown = voters.filter(|it| it.health == "unknown");
         let not_healthy = self.quorum.voters.saturating_sub(self.quorum.healthy);
         match unknown.count().min(usize::try_from(not_healthy).unwrap_or(usize::MAX)) {
             0 => String::new(),

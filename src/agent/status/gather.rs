@@ -354,6 +354,8 @@ fn members(
             }
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, observed));
+            let joined = state.lineage().and_then(|lineage| lineage.joined.get(name));
+            member.learner = joined.is_some_and(|joined| !joined.votes);
             placed(&mut member, spec, listed);
             if observed.runs_without_data() {
                 let dir = member.data_dir.as_deref().unwrap_or("its data directory");
@@ -429,6 +431,7 @@ fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>
     }
     if let Some(listed) = listed {
         member.id = Some(listed.id.to_string());
+        member.learner = listed.learner;
         member.peer_urls.clone_from(&listed.peer_urls);
         // A promoted member reports itself as a learner until it has applied the promotion.
         let is_promoted = !listed.learner && member.role.as_deref() == Some("learner");
@@ -486,7 +489,7 @@ mod tests {
             let mut member =
                 MemberReport { role: Some("learner".to_owned()), ..unknown_member("n1") };
             placed(&mut member, &spec, Some(&listed));
-            assert_eq!(member.role.as_deref(), Some(shown));
+            assert_eq!((member.role.as_deref(), member.learner), (Some(shown), learner));
         }
     }
 

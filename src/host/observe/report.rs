@@ -142,6 +142,9 @@ pub struct MemberReport {
     pub reason: Option<String>,
     /// `leader`, `follower` or `learner`; absent while it does not answer.
     pub role: Option<String>,
+    /// Whether the membership lists it as a learner. Unlike `role`, this needs no answer from it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub learner: bool,
     /// Raft term.
     pub term: Option<u64>,
     /// Commit index.
@@ -320,6 +323,7 @@ pub fn unknown_member(name: &str) -> MemberReport {
         health: "unknown".to_owned(),
         reason: None,
         role: None,
+        learner: false,
         term: None,
         index: None,
         applied: None,
