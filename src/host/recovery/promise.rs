@@ -172,7 +172,7 @@ pub(crate) fn recorded_voters<'a>(
 }
 
 /// Keeps the fences, and the guards and records of stock etcd, in step with the control state, and
-/// removes the files of aborted recoveries, until the control group shuts down.
+/// removes the unused files of recoveries, until the control group shuts down.
 pub async fn follow_fences(host: Arc<Host>) {
     tokio::select! {
         () = Box::pin(follow_states(&host)) => {}

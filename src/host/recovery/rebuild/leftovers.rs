@@ -1,5 +1,5 @@
-//! Removes the images and staged directories of aborted recoveries. Each attempt has its own epoch
-//! and file names, so repeated failures would otherwise fill the data disk.
+//! Removes the images and staged directories that a recovery did not install. Each attempt has its
+//! own epoch and file names, so repeated failures would otherwise fill the data disk.
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
@@ -38,8 +38,8 @@ const IMAGE_SUFFIXES: [&str; 8] = [
     import_cache::SUFFIX,
 ];
 
-/// Cleans up once after each aborted attempt, including those from before the agent started. Never
-/// returns.
+/// Cleans up once after each attempt that was aborted or left a node out, including those from before
+/// the agent started. Never returns.
 pub(crate) async fn remove_leftovers(host: &Arc<Host>) {
     let mut handled = BTreeSet::new();
     loop {
@@ -49,14 +49,16 @@ pub(crate) async fn remove_leftovers(host: &Arc<Host>) {
         if !host.running_tasks.busy().is_empty() {
             continue;
         }
-        for choice in abandoned(&state) {
-            for node in host.nodes().into_keys() {
+        for node in host.nodes().into_keys() {
+            let missed = rejoined_after(&state, &node);
+            for choice in abandoned(&state).chain(missed) {
                 let key = (node.clone(), choice.lineage.epoch);
-                if handled.contains(&key) || !is_released(host, &node, choice) {
+                let is_unused = || missed == Some(choice) || is_released(host, &node, choice);
+                if handled.contains(&key) || !is_unused() {
                     continue;
                 }
                 if let Err(error) = remove_of_node(host, &node, choice).await {
-                    tracing::warn!(node, "cannot remove the files of an aborted recovery: {error}");
+                    tracing::warn!(node, "cannot remove the unused files of a recovery: {error}");
                 }
                 handled.insert(key);
             }
@@ -72,6 +74,18 @@ fn abandoned(state: &ControlState) -> impl Iterator<Item = &Choice> {
     };
     let dropped = attempts().filter(is_dropped).filter_map(Recovery::choice);
     dropped.filter(move |choice| attempts().filter(|it| it.choice() == Some(*choice)).count() == 1)
+}
+
+/// The choice of the current generation, if its recovery left the node out and the node has since
+/// become a voter. Until then, the image may be this host's only copy of the recovered data.
+fn rejoined_after<'a>(state: &'a ControlState, node: &str) -> Option<&'a Choice> {
+    let lineage = state.formed_lineage().filter(|_| state.recovery.is_none())?;
+    let is_founder = lineage.initial_cluster.iter().any(|(name, _)| name == node);
+    if is_founder || !lineage.joined.get(node)?.votes {
+        return None;
+    }
+    let closed = state.recoveries.iter().filter(|it| it.phase == Phase::Closed);
+    closed.filter_map(Recovery::choice).find(|choice| choice.lineage.epoch == lineage.epoch)
 }
 
 /// Whether the node's fence neither holds nor has opened this choice. The control state alone may

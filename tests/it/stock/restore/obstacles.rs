@@ -13,7 +13,7 @@ use wire::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use super::{RESTORE, SOON, check_restored, etcdctl, put, spec, value};
 use crate::harness::{
     api::Api,
-    hosts::Hosts,
+    hosts::{Hosts, Profile},
     manager::{self, Managed},
     oracle::{self, Kind},
     phrases,
@@ -174,4 +174,33 @@ fn soak_a_node_that_a_restore_left_out_is_not_counted_as_a_voter() -> Result<()>
         ensure!(is_lost && quorum["voters"] == 2, "{quorum} after {restored:?}");
         Ok(())
     })
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's file")]
+fn soak_a_node_that_a_restore_left_out_removes_its_image_after_it_rejoins() -> Result<()> {
+    for server in [Kind::Ours, Kind::Real37] {
+        let hosts = Hosts::with_one_backup(Profile::of(server))?;
+        // The restore is sent to the leader, whose host is then the seed's.
+        let leader = hosts.leader()?;
+        let data_dir = hosts.data_dir(if leader == 17 { 16 } else { 17 });
+        let (staged, image) = (data_dir.with_extension("e2"), data_dir.with_extension("e2.image"));
+        // The host fetches the image, but cannot build its member here.
+        fs::create_dir(&staged)?;
+        fs::write(staged.join("notes"), "mine")?;
+        std::thread::scope(|scope| {
+            let restoring = scope.spawn(|| hosts.run_at(leader, &["restore", "--yes"]));
+            let fetched = wait::until_blocking(SOON, "the image is fetched", || {
+                Ok(fs::metadata(&image).map(drop)?)
+            });
+            fetched.with_context(|| format!("{:?}", restoring.join()))
+        })?;
+        hosts.await_converged(leader)?;
+        wait::until_blocking(SOON, "the image is removed", || {
+            ensure!(!image.exists());
+            Ok(())
+        })?;
+        ensure_safety!(staged.join("notes").exists(), "an operator's file was deleted");
+    }
+    Ok(())
 }
