@@ -187,8 +187,9 @@ fn restores_into_new_cluster(from: Kind, kind: Kind, count: usize) -> Result<()>
     let (client, peer) = new.ports.first().context("a node")?;
     let taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
     new.ended(&[&RESTORE[..], &["--timeout", "1s"]].concat(), 1)?;
-    drop(taken);
+    // Stock etcd cannot resume a first start that is stopped just after it has created its WAL.
     new.ended(&["stop", "--agent"], 0)?;
+    drop(taken);
     new.ended(&["apply"], 0)?;
     let status = new.status()?;
     ensure!(status["awaits_restore"] == true && status["quorum"]["healthy"] == count, "{status:#}");
