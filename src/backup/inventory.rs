@@ -73,6 +73,14 @@ impl ListedLocation {
         Ok((Self::with_files(store, survey.backups.clone(), files)?, survey))
     }
 
+    /// Fails if a backup may seem damaged only because this user is not allowed to read it.
+    pub fn require_access(&self) -> io::Result<()> {
+        if self.inventory.backups.iter().all(|it| it.manifest.is_ok()) {
+            return Ok(());
+        }
+        self.store.access_denial().map_or(Ok(()), Err)
+    }
+
     /// Lists a local directory that is polled, usually with one system call per file. `earlier` are
     /// the deltas of its previous listing. Also returns each delta's modification time, in order.
     ///

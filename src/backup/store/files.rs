@@ -40,6 +40,19 @@ impl Store {
         Ok(items.into_iter().filter(|item| !item.is_dir).map(|it| (it.name, it.len)).collect())
     }
 
+    /// The error for the first backup file or delta in a local directory that this user may not open.
+    #[must_use]
+    pub fn access_denial(&self) -> Option<io::Error> {
+        let dir = self.on_disk().ok()?;
+        let names = self.files().ok()?.into_keys();
+        let mut own = names.filter(|it| id_of(it).is_some() || it.parse::<DeltaId>().is_ok());
+        own.find_map(|name| {
+            let error = self.disk.open(&dir.join(&name), Open::Read).err()?;
+            let is_denied = error.kind() == ErrorKind::PermissionDenied;
+            is_denied.then(|| io::Error::new(error.kind(), format!("{name}: {error}")))
+        })
+    }
+
     /// Reads the size of a file directly, because a listing may be stale.
     pub(super) fn file_size(&self, name: &str) -> io::Result<Option<u64>> {
         if_found(match &self.bucket {

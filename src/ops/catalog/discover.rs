@@ -297,7 +297,10 @@ async fn listed_everywhere(
     for source in &mut listing.sources {
         source.store = source.store.clone().with_keyring(reader.keyring.clone());
     }
-    listing.sources.sort_by_key(|it| (!it.store.is_local(), it.store.host().is_none()));
+    // A shared directory is read through an agent if this user cannot read all of it.
+    listing.sources.sort_by_cached_key(|ListedLocation { store, .. }| {
+        (store.access_denial().is_some(), !store.is_local(), store.host().is_none())
+    });
     ListedLocation::merge_shared(&mut listing.sources);
     listing.keep_deltas = backup_spec.deltas.map(|_| backup_spec.keep.deltas);
     listing.report(reporter)
@@ -430,6 +433,7 @@ impl<'a> Reader<'a> {
         let listed = selected.map(|store| {
             let (listed, survey) =
                 ListedLocation::survey(store.with_keyring(self.keyring.clone()))?;
+            listed.require_access()?;
             warnings.extend(survey.warnings);
             has_unreadable |= survey.has_unreadable;
             Ok(listed)

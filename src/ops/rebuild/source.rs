@@ -291,6 +291,7 @@ fn stores(
 
 fn list(store: Store, warnings: &mut Vec<String>) -> io::Result<ListedLocation> {
     let (listed, survey) = ListedLocation::survey(store)?;
+    listed.require_access()?;
     if survey.has_unreadable && survey.backups.is_empty() {
         return Err(io::Error::other(survey.warnings.join("; ")));
     }

@@ -1,12 +1,18 @@
 //! The report of `backup verify --from` for backups that do not suffice for a rebuild.
 
-use std::{fs, path::Path};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, list, put, verified_with};
-use crate::harness::{ctl, manager::Managed, oracle::Version, phrases::backup::WITHOUT_KIT, wait};
+use crate::harness::{
+    ctl,
+    manager::Managed,
+    oracle::{self, Version},
+    phrases::backup::WITHOUT_KIT,
+    wait,
+};
 
 #[test]
 fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
@@ -59,5 +65,32 @@ fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
         }
     }
     ensure!(drill(&["own.key"], 1, &[WITHOUT_KIT, "backup"])?["restored"].is_null());
+    Ok(())
+}
+
+#[test]
+fn a_backup_that_the_user_may_not_read_is_not_taken_for_a_damaged_one() -> Result<()> {
+    let managed = Managed::new(1, "[backup]\nto = 'backups'\nkey-file = 'own.key'\n")?;
+    managed.ended(&["backup", "keygen", "own.key"], 0)?;
+    managed.ended(&["apply"], 0)?;
+    verified_with(&managed, 0)?;
+    put(&managed, 0..3)?;
+    managed.ended(&["backup", "create"], 0)?;
+    let latest = verified_with(&managed, 3)?;
+    managed.ended(&["stop", "--agent"], 0)?;
+    let manifest = format!("{}.json", latest["id"].as_str().context("an ID")?);
+    let dir = Path::new(latest["folder"].as_str().context("a directory")?);
+    fs::set_permissions(dir.join(&manifest), fs::Permissions::from_mode(0o000))?;
+    let manager = oracle::manager().display().to_string();
+    // Without its capabilities, root is subject to file modes too.
+    let limit = if nix::unistd::geteuid().is_root() { "--bounding-set=-all" } else { "--nnp" };
+    for verb in ["list", "verify"] {
+        let command = [limit, "--inh-caps=-all", &manager, "backup", verb];
+        let command = [&command[..], &["--from", "backups", "--key-file", "own.key"]].concat();
+        let said = managed.run_program("setpriv".as_ref(), &command, &[])?;
+        let text = said.out + &said.err;
+        ensure!(said.code == 1 && text.contains(&manifest), "{text}");
+        ensure!(!text.to_lowercase().contains("damaged"), "{text}");
+    }
     Ok(())
 }
