@@ -93,7 +93,7 @@ pub(crate) struct Schedule {
     maintenance_failed: Option<Instant>,
     /// Backups that the deltas need outside the schedule.
     triggers: Triggers,
-    /// Backups that an earlier build marked as damaged without evidence.
+    /// Earlier backups that may still need a verification.
     reverify: reverify::Queue,
     /// Lets a follower take over from a leader that cannot back up.
     standby: Standby,
@@ -145,10 +145,9 @@ impl Schedule {
         self.maintain_directories(dirs, &record).await;
         self.triggers.review(dirs, &record).await;
         self.reverify.step(dirs, &record).await;
-        let progress = ProgressSender::to_log();
         if cluster.leader_term().is_none() {
             if self.triggers.fires(dirs, &record).await
-                && let Err(reason) = take::take(cluster, BackupKind::Scheduled, &progress).await
+                && let Err(reason) = self.take(dirs).await
             {
                 tracing::warn!("backups: {reason}");
             }
@@ -163,7 +162,7 @@ impl Schedule {
         if self.is_due(&record, dirs.epoch, &dirs.spec, now, wall)
             || !backs_off && self.triggers.fires(dirs, &record).await
         {
-            let taken = take::take(cluster, BackupKind::Scheduled, &progress).await;
+            let taken = self.take(dirs).await;
             self.has_other_keys &= taken.is_err();
             match taken.and_then(Taken::everywhere) {
                 Ok(_) => self.failed = None,
@@ -173,6 +172,13 @@ impl Schedule {
                 }
             }
         }
+    }
+
+    async fn take(&mut self, dirs: &BackupDirs) -> Result<Taken, BackupError> {
+        let progress = ProgressSender::to_log();
+        let taken = take::take(&dirs.cluster, BackupKind::Scheduled, &progress).await?;
+        self.reverify.last_taken = dirs.spec.verify.then_some(taken.id);
+        Ok(taken)
     }
 
     /// Verifies the latest backup if that is still to be done. Returns whether it tried.
@@ -204,9 +210,7 @@ impl Schedule {
             return;
         }
         if duty == Duty::Take {
-            if let Err(reason) =
-                take::take(cluster, BackupKind::Scheduled, &ProgressSender::to_log()).await
-            {
+            if let Err(reason) = self.take(dirs).await {
                 tracing::warn!("backups: {reason}");
                 return self.has_failed(Instant::now());
             }

@@ -1,4 +1,5 @@
-//! Verifies again the backups that an earlier build marked as damaged without evidence.
+//! Verifies backups other than the latest: one that a newer backup overtook before its verification,
+//! and those that an earlier build marked as damaged without evidence.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,8 @@ use super::{dirs::BackupDirs, verify::verify_and_log};
 /// Such backups in this host's directories. Each is tried once per start of the agent.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
+    /// The last backup that this agent's schedule took.
+    pub(super) last_taken: Option<BackupId>,
     /// None until the directories have been read.
     pending: Option<BTreeSet<BackupId>>,
 }
@@ -22,6 +25,12 @@ impl Queue {
         if !dirs.spec.verify || latest.is_none() || latest != verified {
             return;
         }
+        if let Some(id) = self.last_taken.take()
+            && Some(&id.to_string()) != latest
+            && is_untested(dirs, id).await
+        {
+            return verify_and_log(&dirs.cluster, id).await;
+        }
         if self.pending.is_none() {
             self.pending = inconclusive(dirs).await;
         }
@@ -32,6 +41,20 @@ impl Queue {
         }
         verify_and_log(&dirs.cluster, id).await;
     }
+}
+
+/// Whether this host has a copy without a verification result.
+async fn is_untested(dirs: &BackupDirs, id: BackupId) -> bool {
+    for store in &dirs.stores {
+        let read = store.clone();
+        if let Ok(Some(copy)) = dirs.work(store.dir(), move || read.find(id)).await
+            && copy.verified.is_none()
+            && copy.whole().is_some()
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// None if a directory cannot be read now.

@@ -56,6 +56,7 @@ struct Received {
 
 /// A backup that is stored in at least one directory.
 pub(super) struct Taken {
+    pub(super) id: BackupId,
     /// The summary for the operator.
     pub(super) text: String,
     /// Why some directories or the control log lack the backup, or why it lacks the API v2 keys.
@@ -74,7 +75,7 @@ impl Taken {
 
     /// Returns the summary, followed by any faults.
     pub(super) fn somewhere(self) -> String {
-        let Self { text, faults } = self;
+        let Self { text, faults, .. } = self;
         if faults.is_empty() {
             text
         } else {
@@ -128,7 +129,7 @@ pub(super) async fn take(
     let (id, bytes, revision) = (manifest.id, manifest.stored.bytes, manifest.facts.revision);
     let v2 = manifest.facts.v2.map(|content| format!(", with {content}")).unwrap_or_default();
     let text = format!("backup {id} created: revision {revision}, {}{v2}", shown_bytes(bytes));
-    Ok(Taken { text, faults })
+    Ok(Taken { id, text, faults })
 }
 
 /// Adds the API v2 keys to a snapshot whose checksum has been verified.

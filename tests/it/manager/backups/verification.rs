@@ -186,3 +186,28 @@ fn a_directory_with_a_bind_mount_in_it_is_not_purged() -> Result<()> {
     ensure!(purged.is_err() && live.join("kept").exists());
     Ok(())
 }
+
+#[test]
+fn soak_a_scheduled_backup_that_a_manual_one_overtakes_is_verified() -> Result<()> {
+    let managed = Managed::new(1, &format!("{BACKUP}every = '5s'\nkeep-last = 100\n"))?;
+    managed.ended(&["apply"], 0)?;
+    for round in 0..4 {
+        let before = managed.status()?["backup"]["id"].take();
+        // The schedule verifies its backup only in its next round.
+        let scheduled = wait::until_blocking(SOON, "a scheduled backup", || {
+            let id = managed.status()?["backup"]["id"].take();
+            ensure!(id != before);
+            Ok(id)
+        })?;
+        put(&managed, round..round + 1)?;
+        managed.ended(&["backup", "create"], 0)?;
+        wait::until_blocking(SOON, "it is verified", || {
+            let all = list(&managed)?;
+            let is_verified =
+                all.iter().any(|it| it["id"] == scheduled && it["verified_ms"].is_u64());
+            ensure!(is_verified, "{all:#?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
