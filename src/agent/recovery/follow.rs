@@ -127,7 +127,8 @@ async fn served(cluster: &AgentContext, recovery: &Recovery) -> Served {
     }
     Served::ByAll(format!(
         "every remaining node is healthy. See `{report}`. To replace {}, run `etcd-manager \
-         member move NODE --host HOST`; to remove it, run `etcd-manager member remove NODE`",
+         member move NODE --host HOST`, with `--ssh root` for an empty host; to remove it, run \
+         `etcd-manager member remove NODE`",
         lost.join(", ")
     ))
 }

@@ -164,8 +164,8 @@ fn missed(
             "no agent answers on {socket} or on {tried}; start one on each host with \
              `service etcd start` or `etcd-manager agent --config agent.toml`. For a new cluster \
              from `init`, run `etcd-manager apply {} --ssh root`. Omit `--ssh root` if every host \
-             has already run `etcd-manager join`. If the hosts are lost, do not run `apply`; see \
-             docs/guides/repair/disasters.md",
+             has already run `etcd-manager join`. If the hosts are lost, do not run `apply`: run \
+             `init --from`, then `restore --ssh root`. See docs/guides/repair/disasters.md",
             base::shell::word(&spec.source.to_string_lossy())
         ),
     };
