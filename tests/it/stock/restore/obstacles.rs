@@ -191,7 +191,7 @@ fn soak_a_node_that_a_restore_left_out_removes_its_image_after_it_rejoins() -> R
         std::thread::scope(|scope| {
             let restoring = scope.spawn(|| hosts.run_at(leader, &["restore", "--yes"]));
             let fetched = wait::until_blocking(SOON, "the image is fetched", || {
-                Ok(fs::metadata(&image).map(drop)?)
+                fs::metadata(&image).map(drop)
             });
             fetched.with_context(|| format!("{:?}", restoring.join()))
         })?;
