@@ -140,8 +140,8 @@ impl StatusReport {
     /// The headline's remark on voters whose health is unknown, or nothing if there are none.
     #[must_use]
     pub fn unknown_voters_remark(&self) -> String {
-        // The report also lists nodes that do not vote. One on a lost host has no member ID.
-        let voters = self.members.iter().filter(|it| it.id.is_some() && !it.learner);
+        // Older agents omit `non_voting`, but give no member ID for a node on a lost host.
+        let voters = self.members.iter().filter(|it| it.id.is_some() && !it.non_voting);
         let unknown = voters.filter(|it| it.health == "unknown");
         let not_healthy = self.quorum.voters.saturating_sub(self.quorum.healthy);
         match unknown.count().min(usize::try_from(not_healthy).unwrap_or(usize::MAX)) {

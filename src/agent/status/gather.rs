@@ -327,7 +327,7 @@ fn members(
         .collect();
     let indexes =
         observation.nodes.iter().filter_map(|node| Some(node.status.known()?.index.get()));
-    let furthest = indexes.max();
+    let (furthest, voters) = (indexes.max(), quorum_loss::voters(state));
     let mut names: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
     let is_left = |node: &NodeObservation| {
         let alive = matches!(
@@ -354,8 +354,7 @@ fn members(
             }
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, observed));
-            let joined = state.lineage().and_then(|lineage| lineage.joined.get(name));
-            member.learner = joined.is_some_and(|joined| !joined.votes);
+            member.non_voting = !voters.is_empty() && !voters.iter().any(|it| it == name);
             placed(&mut member, spec, listed);
             if observed.runs_without_data() {
                 let dir = member.data_dir.as_deref().unwrap_or("its data directory");
@@ -431,7 +430,7 @@ fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>
     }
     if let Some(listed) = listed {
         member.id = Some(listed.id.to_string());
-        member.learner = listed.learner;
+        member.non_voting = listed.learner;
         member.peer_urls.clone_from(&listed.peer_urls);
         // A promoted member reports itself as a learner until it has applied the promotion.
         let is_promoted = !listed.learner && member.role.as_deref() == Some("learner");
@@ -489,7 +488,7 @@ mod tests {
             let mut member =
                 MemberReport { role: Some("learner".to_owned()), ..unknown_member("n1") };
             placed(&mut member, &spec, Some(&listed));
-            assert_eq!((member.role.as_deref(), member.learner), (Some(shown), learner));
+            assert_eq!((member.role.as_deref(), member.non_voting), (Some(shown), learner));
         }
     }
 

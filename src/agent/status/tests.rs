@@ -16,7 +16,7 @@ fn member(name: &str) -> MemberReport {
         health: "healthy".to_owned(),
         reason: None,
         role: Some("leader".to_owned()),
-        learner: false,
+        non_voting: false,
         term: Some(2),
         index: Some(9),
         applied: Some(9),
@@ -377,7 +377,7 @@ fn nodes_that_do_not_vote_are_not_counted_as_unknown_voters() {
     report.quorum = QuorumReport { voters: 2, healthy: 0, tolerance: -2 };
     report.members[2].id = None;
     assert_eq!(report.unknown_voters_remark(), " (1 unknown)");
-    report.members[1].learner = true;
+    report.members[1].non_voting = true;
     assert_eq!(report.unknown_voters_remark(), "");
 }
 

@@ -130,12 +130,14 @@ fn outage(report: &StatusReport, nodes: &[String]) -> Option<&'static str> {
     if running().count() > 0 && running().all(|member| is_in(nodes, &member.name)) {
         return Some("stops every node; clients get no service until `etcd-manager start`");
     }
-    let voters = || report.members.iter().filter(|it| it.role.as_deref() != Some("learner"));
-    let healthy = || voters().filter(|member| member.health == "healthy");
-    // The report also lists nodes that do not vote, such as those that a recovery left out.
+    let members = report.members.iter();
+    let voters = members.filter(|it| !it.non_voting && it.role.as_deref() != Some("learner"));
+    let (stopping, staying): (Vec<_>, Vec<_>) = voters.partition(|it| is_in(nodes, &it.name));
     let quorum = usize::try_from(report.quorum.voters / 2 + 1).unwrap_or(usize::MAX);
-    let staying = healthy().filter(|member| !is_in(nodes, &member.name)).count();
-    (healthy().count() >= quorum && staying < quorum)
+    let healthy = staying.iter().filter(|it| it.health == "healthy").count();
+    // The present quorum may include a node whose agent is down, and whose health is thus unknown.
+    let has_quorum = report.quorum.tolerance >= 0;
+    (has_quorum && healthy < quorum && stopping.iter().any(|it| it.health == "healthy"))
         .then_some("leaves no quorum; clients get no service until `etcd-manager start`")
 }
 
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_that_do_not_vote_do_not_hide_the_loss_of_quorum() {
+    fn unreachable_nodes_do_not_hide_the_loss_of_quorum() {
         let text = include_str!("../../../tests/compat/testdata/23db566/said/status.json");
         let mut report: StatusReport = serde_json::from_str(text).unwrap();
         report.members.push(host::unknown_member("absent"));
@@ -165,5 +167,10 @@ mod tests {
         assert_eq!(outage(&report, &first), None);
         report.members[1].health = "unhealthy".to_owned();
         assert!(outage(&report, &first).is_some());
+        report.members[2].health = "unknown".to_owned();
+        assert!(outage(&report, &first).is_some());
+        assert_eq!(outage(&report, &[report.members[1].name.clone()]), None);
+        report.quorum.tolerance = -1;
+        assert_eq!(outage(&report, &first), None);
     }
 }

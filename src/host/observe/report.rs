@@ -142,9 +142,9 @@ pub struct MemberReport {
     pub reason: Option<String>,
     /// `leader`, `follower` or `learner`; absent while it does not answer.
     pub role: Option<String>,
-    /// Whether the membership lists it as a learner. Unlike `role`, this needs no answer from it.
+    /// Whether it is a learner or no member at all. Unlike `role`, this needs no answer from it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub learner: bool,
+    pub non_voting: bool,
     /// Raft term.
     pub term: Option<u64>,
     /// Commit index.
@@ -323,7 +323,7 @@ pub fn unknown_member(name: &str) -> MemberReport {
         health: "unknown".to_owned(),
         reason: None,
         role: None,
-        learner: false,
+        non_voting: false,
         term: None,
         index: None,
         applied: None,

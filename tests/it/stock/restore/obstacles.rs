@@ -169,7 +169,12 @@ fn soak_a_node_that_a_restore_left_out_is_not_counted_as_a_voter() -> Result<()>
     hosts.power_off(16)?;
     // Without a quorum there is no member list, so the count comes from the control state.
     wait::until_blocking(SOON, "the quorum is lost", || {
-        let quorum = hosts.status_of(15)?["quorum"].take();
+        let status = hosts.status_of(15)?;
+        let (quorum, members) = (&status["quorum"], &status["members"]);
+        ensure!(
+            members[1]["non_voting"].is_null() && members[2]["non_voting"] == true,
+            "{members}"
+        );
         let is_lost = quorum["tolerance"].as_i64().is_some_and(|it| it < 0);
         ensure!(is_lost && quorum["voters"] == 2, "{quorum} after {restored:?}");
         Ok(())
