@@ -74,6 +74,13 @@ pub(crate) async fn check_again(cluster: &Arc<AgentContext>, group: &AgentGroup)
 async fn evaluate(cluster: &Arc<AgentContext>, group: &AgentGroup) -> Option<Successor> {
     let own = &group.superseded;
     let runs = cluster.host.runs_a_node();
+    // A host that has left the cluster has no side of its own to keep.
+    if !runs
+        && let Ok(Some(spec)) = cluster.spec()
+        && spec.nodes.iter().all(|node| Some(node.host.as_str()) != cluster.host.name())
+    {
+        own.runs_on.store(false, Ordering::Release);
+    }
     let Some((successor, reported)) = own.successor() else {
         own.runs_on.fetch_or(runs, Ordering::AcqRel);
         if runs {
