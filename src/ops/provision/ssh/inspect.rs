@@ -172,6 +172,9 @@ impl<'a> Inspection<'a> {
             request
                 .files
                 .retain(|file| host.transfer.copies.iter().all(|(it, _)| it.path != *file));
+            if !self.is_target(host) {
+                request = ProbeRequest { listen: request.listen, ..ProbeRequest::default() };
+            }
             if self.setup.is_adoption {
                 let port = format!(":{}", self.setup.spec.agent.port);
                 request.listen.retain(|address| address.ends_with(&port));
