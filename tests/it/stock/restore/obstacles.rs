@@ -191,7 +191,7 @@ fn soak_a_node_that_a_restore_left_out_removes_its_image_after_it_rejoins() -> R
         let data_dir = hosts.data_dir(if leader == 17 { 16 } else { 17 });
         let (staged, image) = (data_dir.with_extension("e2"), data_dir.with_extension("e2.image"));
         // The host fetches the image, but cannot build its member here.
-        fs::create_dir(&staged)?;
+        fs::create_dir_all(&staged)?;
         fs::write(staged.join("notes"), "mine")?;
         std::thread::scope(|scope| {
             let restoring = scope.spawn(|| hosts.run_at(leader, &["restore", "--yes"]));
