@@ -1,7 +1,7 @@
 //! The methods of [`Host`] that a simulated machine answers instead, if one is attached.
 
 use base::{ClusterId, MemberId};
-use supervise::process::ProcessId;
+use supervise::{Phase, process::ProcessId};
 use uuid::Uuid;
 
 use super::Host;
@@ -27,13 +27,20 @@ impl Host {
         data_dir::held(&*self.settings.disk, &paths)
     }
 
-    /// Ends the restart back-off of every node.
+    /// Ends the restart back-off of every node whose data is not known to be unusable.
     pub async fn reset_backoff(&self) {
         #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return machine.reset_backoff();
         }
         for (name, node) in self.nodes() {
+            // Another start would hide the finding from the plan that is about to replace the member.
+            let is_pausing = matches!(node.state.borrow().phase, Phase::BackingOff { .. });
+            if is_pausing
+                && self.paths_of(&name).is_some_and(|it| self.inspections.has_finding(&name, &it))
+            {
+                continue;
+            }
             if let Err(reason) = node.supervisor.retry_now().await {
                 tracing::warn!("cannot reset the restart back-off of {name}: {reason}");
             }

@@ -124,6 +124,13 @@ impl Inspections {
         });
         Some(unknown())
     }
+
+    /// Whether the last inspection found the node's files unusable, and they have not changed since.
+    pub(crate) fn has_finding(&self, name: &str, paths: &DataPaths) -> bool {
+        let known = self.known.lock().get(name).map(|last| (last.outcome, last.files.clone()));
+        matches!(known, Some((Some(Outcome::Damaged | Outcome::Stale), inspected))
+            if inspected == files(&paths.data_dir, paths.wal_dir.as_deref()))
+    }
 }
 
 fn unknown() -> Fact<DataDir> {

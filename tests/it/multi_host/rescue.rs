@@ -90,6 +90,23 @@ fn soak_stock_databases_that_a_power_failure_emptied_are_recovered() -> Result<(
 }
 
 #[test]
+fn soak_apply_replaces_a_damaged_member_that_keeps_crashing_on_the_leader_host() -> Result<()> {
+    let hosts = cluster(Kind::Real36, "[supervise]\nbackoff-max = \"5m\"")?;
+    let leader = hosts.leader()?;
+    let node = hosts.node(leader);
+    hosts.succeed(&["stop", &node])?;
+    let database = hosts.data_dir(leader).join("member/snap/db");
+    fs::OpenOptions::new().write(true).open(database)?.set_len(8192)?;
+    hosts.run(&["start", &node, "--timeout", "30s"])?;
+    await_status(&hosts, "`apply` is advised for the crash loop", |it| {
+        it["members"][usize::from(leader - 15)]["state"] == "crash-loop"
+            && it["advice"]["command"].as_str().is_some_and(|it| it.contains(" apply "))
+    })?;
+    hosts.succeed(&["apply", "--yes"])?;
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
 fn soak_with_the_boot_check_a_restore_after_a_power_failure_needs_a_confirmation() -> Result<()> {
     let mut hosts = cluster(Kind::Real37, "[recovery]\nboot-check = true")?;
     hosts.succeed(&["backup", "create"])?;
