@@ -203,6 +203,7 @@ fn no_field_is_documented_that_is_not_there() {
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
         maintenance: vec![String::new()],
+        members: vec![member("n1"), MemberReport { non_voting: true, ..fallen() }],
         weak_points: spec::weak_points(
             &[spec::Placement { node: "n1", host: "h1", zone: Some("a") }],
             1,

@@ -186,6 +186,7 @@ fn soak_a_node_that_a_restore_left_out_is_not_counted_as_a_voter() -> Result<()>
 fn soak_a_node_that_a_restore_left_out_removes_its_image_after_it_rejoins() -> Result<()> {
     for server in [Kind::Ours, Kind::Real37] {
         let hosts = Hosts::with_one_backup(Profile::of(server))?;
+        hosts.succeed(&["backup", "create"])?;
         // The restore is sent to the leader, whose host is then the seed's.
         let leader = hosts.leader()?;
         let data_dir = hosts.data_dir(if leader == 17 { 16 } else { 17 });
