@@ -195,7 +195,8 @@ fn soak_a_node_that_a_restore_left_out_removes_its_image_after_it_rejoins() -> R
         fs::create_dir_all(&staged)?;
         fs::write(staged.join("notes"), "mine")?;
         std::thread::scope(|scope| {
-            let restoring = scope.spawn(|| hosts.run_at(leader, &["restore", "--yes"]));
+            let restoring =
+                scope.spawn(|| hosts.run_at(leader, &["restore", "--revision", "1", "--yes"]));
             let fetched = wait::until_blocking(SOON, "the image is fetched", || {
                 fs::metadata(&image).map(drop)
             });
