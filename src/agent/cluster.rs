@@ -140,6 +140,12 @@ impl AgentContext {
         self.tasks.extend(RECONCILER, within + GRACE);
     }
 
+    /// Whether this host has no node, and is not to get one.
+    pub(crate) fn is_retired(&self) -> bool {
+        let (Some(own), Ok(Some(spec))) = (self.host.name(), self.spec()) else { return false };
+        self.group.is_some() && !self.hosts(&spec).iter().any(|host| host == own)
+    }
+
     /// The hosts that have a node or are to get one, without duplicates, in spec order.
     pub(crate) fn hosts(&self, spec: &ClusterSpec) -> Vec<String> {
         let state = self.control.state();

@@ -114,10 +114,11 @@ async fn record_while_desired(cluster: &Arc<AgentContext>, endpoints: &Endpoints
     }
 }
 
-/// `delta-every`, unless deltas are disabled, or the cluster does not exist or is being recovered.
+/// `delta-every`, unless deltas are disabled, the cluster does not exist or is being recovered, or
+/// this host has left it.
 fn desired_interval(cluster: &AgentContext) -> Option<Duration> {
     let every = cluster.spec().ok().flatten()?.backup.as_ref()?.deltas?;
-    cluster.admit(Operation::DataUpkeep).is_ok().then_some(every)
+    (cluster.admit(Operation::DataUpkeep).is_ok() && !cluster.is_retired()).then_some(every)
 }
 
 /// Where and why a recording broke off.

@@ -5,7 +5,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{SOON, agent, flags, pids};
+use super::{SOON, agent, disaster, flags, pids};
 use crate::harness::{
     hosts::{Hosts, Profile, joined},
     oracle, phrases, wait,
@@ -208,6 +208,37 @@ fn the_node_of_the_leader_agent_moves_to_a_new_host() -> Result<()> {
     let status = hosts.await_converged(18)?;
     ensure!(member(&status, &node)?["peer_urls"][0] == "https://10.0.34.18:2380", "{status:#}");
     are_healthy(&status, 3)
+}
+
+/// Stock etcd keeps the host's watch open, although its certificate is revoked.
+#[test]
+fn soak_a_removed_host_stops_recording_deltas() -> Result<()> {
+    let hosts = Hosts::new(Profile { spare: 1, ..Profile::of(oracle::Kind::Real36) })?;
+    let recorded = |number| -> Result<i64> {
+        let mut last = 0;
+        for dir in std::fs::read_dir(hosts.file(number, "/var/backups/etcd"))? {
+            for file in std::fs::read_dir(dir?.path())? {
+                let name = file?.file_name().to_string_lossy().into_owned();
+                let end = name.split_once(".after-").and_then(|(id, _)| id.rsplit_once("-r"));
+                last = last.max(end.map_or(Ok(0), |(_, revision)| revision.parse::<i64>())?);
+            }
+        }
+        Ok(last)
+    };
+    // The first key has revision 2.
+    let record_on = |number, key: u32| {
+        disaster::put(&hosts, 15, key..key + 1)?;
+        wait::until_blocking(SOON, "the write is recorded", || {
+            ensure!(recorded(number)? >= i64::from(key) + 2);
+            Ok(())
+        })
+    };
+    hosts.succeed(&["backup", "create"])?;
+    record_on(17, 0)?;
+    hosts.succeed(&["member", "move", "n3", "--host", "10.0.34.18", "--timeout", "120s"])?;
+    (1..6).try_for_each(|key| record_on(18, key))?;
+    ensure!(recorded(17)? < 5, "the old host still records");
+    Ok(())
 }
 
 /// Moves a node off a dead machine, and then off a healthy one.

@@ -194,13 +194,15 @@ impl<'a> Recorder<'a> {
     }
 }
 
-/// Whether the spec or the generation has changed since `dirs` was determined, or a recovery has started.
+/// Whether the spec or the generation has changed since `dirs` was determined, a recovery has started,
+/// or this host has left the cluster.
 pub(super) fn is_outdated(dirs: &BackupDirs) -> bool {
     let cluster = &dirs.cluster;
     let state = cluster.control.state();
     let is_same = state.formed_lineage().is_some_and(|lineage| lineage.epoch.get() == dirs.epoch);
     let spec = cluster.spec().ok().flatten();
     !is_same
+        || cluster.is_retired()
         || cluster.admit(Operation::DataUpkeep).is_err()
         || spec.is_none_or(|spec| spec.backup.as_ref() != Some(&dirs.spec))
 }
