@@ -11,6 +11,7 @@ mod multi_host;
 mod node;
 mod packaging;
 mod released;
+mod scripts;
 mod stock;
 mod tls;
 mod violations;
