@@ -575,7 +575,7 @@ fn rules_in(text: &str) -> BTreeSet<u32> {
         let Some((_, comment)) = line.split_once("//") else { continue };
         for word in comment.split(|letter: char| !letter.is_ascii_alphanumeric()) {
             let number = word.strip_prefix('R').and_then(|digits| digits.parse().ok());
-            found.extend(number.filter(|number| (1..=20_u32).contains(number)));
+            found.extend(number.filter(|number| (1..=21_u32).contains(number)));
         }
     }
     found
@@ -597,7 +597,7 @@ fn safety_rules_cited_in_code_are_listed_in_the_invariants() {
             }
         }
     }
-    for rule in 1..=20 {
+    for rule in 1..=21 {
         if !invariants.contains(&format!("| R{rule} |")) {
             faults.push(format!("docs/internals/invariants.md: R{rule} has no row"));
         }

@@ -12,6 +12,7 @@ mod gather_backups;
 pub mod layout;
 mod manual_restore;
 pub(crate) mod problems;
+mod reachability;
 pub(crate) mod rebuild;
 mod recovery;
 mod restorable;
@@ -98,6 +99,9 @@ pub struct StatusReport {
     /// Whether the reporting agent was removed from the cluster, so that its view is out of date.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// Whether the reporting agent's change of address is unfinished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub readdressing: bool,
     /// The agent that produced the report.
     pub agent: AgentReport,
     /// The agents of all hosts, in the order of the spec; empty for an embedded agent.
@@ -140,14 +144,18 @@ impl StatusReport {
     /// The headline's remark on voters whose health is unknown, or nothing if there are none.
     #[must_use]
     pub fn unknown_voters_remark(&self) -> String {
+        match self.unknown_voters() {
+            0 => String::new(),
+            count => format!(" ({count} unknown)"),
+        }
+    }
+
+    fn unknown_voters(&self) -> u32 {
         // Older agents omit `non_voting`, but give no member ID for a node on a lost host.
         let voters = self.members.iter().filter(|it| it.id.is_some() && !it.non_voting);
         let unknown = voters.filter(|it| it.health == "unknown");
         let not_healthy = self.quorum.voters.saturating_sub(self.quorum.healthy);
-        match unknown.count().min(usize::try_from(not_healthy).unwrap_or(usize::MAX)) {
-            0 => String::new(),
-            count => format!(" ({count} unknown)"),
-        }
+        u32::try_from(unknown.count()).unwrap_or(u32::MAX).min(not_healthy)
     }
 }
 
@@ -301,6 +309,9 @@ pub struct HostReport {
     pub role: String,
     /// Whether the reporting agent can reach it.
     pub answers: bool,
+    /// Whether it answers the command although `answers` is false. Set by the command.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub answers_client: bool,
     /// Why it is unreachable.
     pub reason: Option<String>,
     /// A lower bound on the offset of its clock from the reporting agent's, in milliseconds;

@@ -8,6 +8,7 @@ mod by_spec;
 mod choose;
 pub mod context;
 mod current;
+mod cut_off;
 mod dial;
 pub mod offline;
 pub mod old_agent;
@@ -40,13 +41,14 @@ pub use self::{
     current::{
         CurrentSpec, DEFAULT, current_spec, current_spec_despite_errors, is_missing, spec_to_read,
     },
+    cut_off::{CROSS_CHECK_MAX, cross_check},
     dial::{file_denial, with_port},
     start::await_gone,
     this_host::{agent_port, socket},
     without_spec::{identify, on_removed_host, refresh_context, refuse_on_removed_host},
 };
 use self::{
-    by_spec::Missed,
+    by_spec::{Missed, Prefer},
     dial::{dial, on_socket, socket_denial},
     options::{AgentOptions, TlsOptions},
     start::start,
@@ -71,12 +73,25 @@ pub async fn find_agent(
 }
 
 /// Connects to the agent given by `--agent`, else to an agent of the spec's cluster. Prefers a
-/// member of the control group, and among those this machine's.
+/// member of the control group, and among those this machine's, then one that has a quorum.
 pub async fn require_agent(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    Box::pin(by_spec::search(spec, agent_options)).await.map_err(|missed| missed.failure)
+    Box::pin(by_spec::search(spec, agent_options, Prefer::Quorum))
+        .await
+        .map_err(|missed| missed.failure)
+}
+
+/// Like [`require_agent`], but does not prefer a quorum. The repair of a split control group must
+/// reach the side that has none.
+pub(crate) async fn first_agent(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+) -> Result<AgentClient<Channel>, Failure> {
+    Box::pin(by_spec::search(spec, agent_options, Prefer::First))
+        .await
+        .map_err(|missed| missed.failure)
 }
 
 /// Connects without a spec. Returns `None` if the spec file selects the cluster, or if nothing does.
@@ -207,7 +222,7 @@ pub async fn find_or_start_service(
     environment: &Environment,
     pid_file: Option<&str>,
 ) -> Result<AgentClient<Channel>, Failure> {
-    match Box::pin(by_spec::search(spec, agent_options)).await {
+    match Box::pin(by_spec::search(spec, agent_options, Prefer::Quorum)).await {
         Err(Missed { may_start: true, .. }) => {
             start(&spec.agent.state_dir, environment, pid_file).await
         }

@@ -42,7 +42,7 @@ impl<'a> Group<'a> {
     }
 
     pub async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
-        Box::pin(connect::require_agent(self.spec, &self.agent_options)).await
+        Box::pin(connect::first_agent(self.spec, &self.agent_options)).await
     }
 
     /// Abandons the group. Returns the ID of the new one.
@@ -156,7 +156,7 @@ async fn ask(
     agent_options: &AgentOptions,
     request: &MajorityRequest,
 ) -> Result<MajorityResponse, Failure> {
-    let mut agent = Box::pin(connect::require_agent(spec, agent_options)).await?;
+    let mut agent = Box::pin(connect::first_agent(spec, agent_options)).await?;
     match agent.majority(request.clone()).await {
         Ok(found) => Ok(found.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => {

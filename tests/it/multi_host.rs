@@ -19,6 +19,7 @@ mod callers;
 mod clocks;
 mod cloned;
 mod contexts;
+mod cut_off;
 mod destroy;
 mod disaster;
 mod drain;

@@ -131,5 +131,7 @@ pub(super) async fn applied(
         Ancestry::Outdated(why) => (0, why),
     };
     let (revision, source) = (spec.revision, spec.source.clone());
-    SpecResponse { text, revision, source, copy_of, outdated, earlier }
+    let has_leader =
+        Some(matches!(cluster.control.leadership(), Leadership::Own(_) | Leadership::Other(_)));
+    SpecResponse { text, revision, source, copy_of, outdated, earlier, has_leader }
 }

@@ -119,11 +119,13 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     let (healthy, voters) = (report.quorum.healthy, report.quorum.voters);
     let unknown = report.unknown_voters_remark();
     let mut summary = format!("{healthy} of {voters} voters are healthy{unknown}");
-    if report.quorum.tolerance < 0 {
+    if report.is_quorum_unknown() {
+        summary += ", so the quorum is unknown";
+    } else if report.quorum.tolerance < 0 {
         summary += ", so the cluster has no quorum";
     }
-    if report.agents_lack_quorum() {
-        summary += "; the agents have no quorum";
+    if let Some(fault) = report.control_fault() {
+        summary += &format!("; {fault}");
     }
     let is_well = healthy == voters && !report.agents_lack_quorum();
     let logs = "fix the cause; `etcd-manager logs NODE` and `etcd-manager events` have details";
@@ -132,8 +134,8 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     } else {
         Finding::problem(Check::Cluster, summary, next("fix the other findings of this report"))
     }];
-    if report.agents_lack_quorum() {
-        let text = "the agents have no quorum, so nothing can be changed";
+    if let Some(fault) = report.control_fault() {
+        let text = format!("{fault}, so nothing can be changed");
         findings.push(Finding::problem(Check::Agents, text, next("start the other agents")));
     }
     findings

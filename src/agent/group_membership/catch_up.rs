@@ -13,7 +13,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const LET_GO: &str = "this agent was removed from the control group because the spec has no node on its host; use \
      `--agent` to ask another one";
 /// The notice in every response while the control group has no quorum.
-pub(crate) const NO_QUORUM: &str = "the agents have no quorum: nodes keep running and are restarted if they crash, but nothing \
+pub(crate) const NO_QUORUM: &str = "this agent sees no quorum: nodes keep running and are restarted if they crash, but nothing \
      can be changed until a majority of the agents is reachable";
 /// The start of the note by which `status --wait` recognises a lagging agent. Do not reword it.
 pub const STATE_IS_BEHIND: &str = "this agent's state may be out of date";

@@ -11,6 +11,7 @@ use crate::{
     recovery::view::save_last_copy,
     status::{
         Advice, QuorumReport, StatusReport,
+        reachability::{unless_lost, without_control_group},
         space::{can_reclaim, is_below_quota, is_quota_full},
     },
 };
@@ -416,39 +417,6 @@ fn after_removal(report: &StatusReport) -> Advice {
         ),
         None => Advice::manual(format!("{text}. Run the command on a remaining host")),
     }
-}
-
-/// Declaring a host lost is the operator's decision, so the command is only part of the text.
-fn unless_lost(report: &StatusReport, arguments: &str) -> Advice {
-    let mut reasons = report.hosts.iter().filter_map(|host| host.reason.as_deref());
-    let first = if reasons.any(|reason| reason.contains("failed to lookup address")) {
-        "fix name resolution on the hosts (/etc/resolv.conf or /etc/hosts); the unreachable ones may be running"
-    } else {
-        "bring back the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host"
-    };
-    Advice::manual(format!(
-        "{first}. Only if they are permanently lost, run `etcd-manager {arguments}`"
-    ))
-}
-
-pub(super) fn without_control_group(report: &StatusReport) -> Advice {
-    let unreachable = report.hosts.iter().filter(|host| !host.answers);
-    let unreachable: Vec<&String> = unreachable.map(|host| &host.host).collect();
-    if unreachable.is_empty() {
-        return Advice::run(
-            "all agents are reachable, but have no quorum. Unless they have just started, recover the control group",
-            "control recover",
-        );
-    }
-    // One node identifies its host.
-    let names = unreachable.into_iter().map(|host| {
-        let member = report.members.iter().find(|member| member.host.as_ref() == Some(host));
-        member.map_or(host, |member| &member.name).as_str()
-    });
-    unless_lost(
-        report,
-        &format!("recover --lost {}", base::shell::word(&names.collect::<Vec<_>>().join(","))),
-    )
 }
 
 fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {

@@ -50,6 +50,7 @@ pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
     if state.recovery.is_none()
         && cluster.group.as_ref().is_some_and(|it| it.readdressing.is_unfinished())
     {
+        report.readdressing = true;
         report.advice = Some(Advice::manual(crate::group::readdressing::UNFINISHED.to_owned()));
     }
     report
@@ -223,6 +224,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         divergent: Vec::new(),
         control_quorum_lost: false,
         removed: false,
+        readdressing: false,
         quorum: QuorumReport { voters: 0, healthy: 0, tolerance: -1 },
         agent: AgentReport {
             pid: std::process::id(),
@@ -401,6 +403,7 @@ fn hosts(cluster: &AgentContext, state: &ControlState, answers: &[HostAnswer]) -
             }
             .to_owned(),
             answers: answer.facts.is_ok(),
+            answers_client: false,
             reason: answer.facts.as_ref().err().cloned(),
             clock_ahead_ms: cluster
                 .clocks
@@ -501,6 +504,7 @@ mod tests {
             entry_version,
             role: "follower".to_owned(),
             answers: true,
+            answers_client: false,
             reason: None,
             clock_ahead_ms: None,
             certificate: None,

@@ -10,6 +10,7 @@ use crate::{
     config_warnings::outdated,
     status::{
         LEGACY_NO_QUORUM_NOTE, StatusReport,
+        reachability::host_problem,
         recovery::is_loss_warning,
         warnings::{ADOPTED, THIN, TLS_TRANSITION, flapping},
     },
@@ -59,14 +60,12 @@ impl Problems {
                 report.members.iter().filter(is_there).map(|it| it.name.as_str()).collect();
             let nodes =
                 if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
-            let reason = host.reason.as_deref().unwrap_or("reason unknown");
-            agents.push(format!("agent on {}{nodes} is unreachable: {reason}", host.host));
+            agents.push(host_problem(report, host, &nodes));
             notes.retain(|note| !note.contains(&mention));
             unhealthy.retain(|it| !it.reason.as_ref().is_some_and(|it| it.contains(&mention)));
         }
-        if report.agents_lack_quorum() {
-            let text = "the agents have no quorum, so nothing can be changed. Nodes keep running, and are restarted if they crash";
-            agents.push(text.to_owned());
+        if let Some(fault) = report.control_fault() {
+            agents.push(format!("{fault}, so nothing can be changed. Nodes keep running, and are restarted if they crash"));
         }
         // The warning about the quota covers these members.
         unhealthy.retain(|member| member.pid.is_none() || !reports_full_quota(&member.errors));

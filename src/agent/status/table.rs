@@ -6,9 +6,10 @@ use base::shown_bytes;
 use host::MemberReport;
 
 use crate::status::{
-    Advice, BackupReport, StatusReport, UnconfirmedRestartReport,
+    Advice, BackupReport, LEGACY_NO_QUORUM_NOTE, StatusReport, UnconfirmedRestartReport,
     layout::{Page, Tone, WIDTH, duration, printable},
     problems::{Problems, certificate_warnings, host_of},
+    reachability::host_problem,
     space::is_quota_full,
 };
 
@@ -182,10 +183,8 @@ fn add_problems(page: &mut Page, problems: &Problems) {
 /// All problems in the document, including the repetitions.
 fn everything(report: &StatusReport) -> Problems {
     let unknown = "reason unknown";
-    let agents = report.hosts.iter().filter(|host| !host.answers).map(|host| {
-        let reason = host.reason.as_deref().unwrap_or(unknown);
-        format!("agent on {} is unreachable: {reason}", host.host)
-    });
+    let agents = report.hosts.iter().filter(|host| !host.answers);
+    let agents = agents.map(|host| host_problem(report, host, ""));
     let members = report.members.iter().filter(|member| member.health != "healthy").map(|member| {
         let exit = super::problems::relevant_exit(member).filter(|exit| exit.cause != "stopped");
         let exit = exit.map(|exit| format!("; last exit: {} ({})", exit.text, exit.remedy));
@@ -193,10 +192,15 @@ fn everything(report: &StatusReport) -> Problems {
         format!("{}: {reason}{}", member.name, exit.unwrap_or_default())
     });
     Problems {
-        agents: agents.collect(),
+        agents: agents.chain(report.control_fault().map(str::to_owned)).collect(),
         members: members.collect(),
         warnings: all_warnings(report),
-        differences: report.notes.clone(),
+        differences: report
+            .notes
+            .iter()
+            .filter(|it| it.as_str() != LEGACY_NO_QUORUM_NOTE)
+            .cloned()
+            .collect(),
     }
 }
 
@@ -330,7 +334,7 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
     let id = id.map(|id| format!(" ({id})")).unwrap_or_default();
     let quorum = report.quorum;
     let survives = match quorum.tolerance {
-        ..0 => "NO QUORUM".to_owned(),
+        ..0 => report.no_quorum_label().to_owned(),
         _ if report.rebuilding.is_some() => "NOT SERVING".to_owned(),
         _ if is_quota_full(report) => "NO WRITES (space quota full)".to_owned(),
         0 => "survives no further failure".to_owned(),

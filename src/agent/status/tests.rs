@@ -101,6 +101,7 @@ fn unreachable_host() -> HostReport {
         entry_version: 3,
         role: "leader".to_owned(),
         answers: false,
+        answers_client: false,
         reason: Some("timed out".to_owned()),
         clock_ahead_ms: Some(-1200),
         certificate: member("n1").certificate,
@@ -120,6 +121,7 @@ pub(crate) fn report() -> StatusReport {
         control_quorum_lost: false,
         epoch: None,
         removed: false,
+        readdressing: false,
         unmanaged: Vec::new(),
         client_certificates: Vec::new(),
         advice: None,
@@ -307,7 +309,7 @@ fn two_hosts_down() -> StatusReport {
     }
     report.converged = false;
     report.quorum = QuorumReport { voters: 3, healthy: 1, tolerance: -1 };
-    report.advice = Some(advice::without_control_group(&report));
+    report.advice = Some(reachability::without_control_group(&report));
     report
 }
 
@@ -367,7 +369,7 @@ fn a_failed_lookup_is_not_taken_for_a_host_that_is_down() {
     let mut report = two_hosts_down();
     let reason = "failed to lookup address information: Temporary failure in name resolution";
     report.hosts[1].reason = Some(reason.to_owned());
-    assert!(advice::without_control_group(&report).text.starts_with("fix name resolution"));
+    assert!(reachability::without_control_group(&report).text.starts_with("fix name resolution"));
 }
 
 #[test]
@@ -385,7 +387,7 @@ fn nodes_that_do_not_vote_are_not_counted_as_unknown_voters() {
 #[test]
 fn each_failed_host_is_stated_once_and_the_command_comes_last() {
     let expected = "\
-cluster local: 1 of 3 voters healthy (2 unknown), NO QUORUM
+cluster local: 1 of 3 voters healthy (2 unknown), QUORUM UNKNOWN
 spec revision 1, not converged; 1 of 3 agents reachable
 
 MEMBER  HOST        STATE    ROLE    HEALTH   DB SIZE   VERSION  RESTARTS
@@ -395,10 +397,10 @@ n3      10.0.34.17  unknown  -       unknown  -         -        -
 
 problem: agent on 10.0.34.16 (n2) is unreachable: timed out
 problem: agent on 10.0.34.17 (n3) is unreachable: timed out
-problem: the agents have no quorum, so nothing can be changed. Nodes keep
-  running, and are restarted if they crash
+problem: this agent cannot reach a majority, so nothing can be changed. Nodes
+  keep running, and are restarted if they crash
 
-Next: bring back the unreachable hosts and start their agents;
+Next: bring back or reconnect the unreachable hosts and start their agents;
   `etcd-manager apply` enrols a reinstalled host. Only if they are permanently
   lost, run:
   etcd-manager recover --lost n2,n3
@@ -479,4 +481,36 @@ fn a_restore_is_shown_before_its_nodes_have_stopped() {
     let text = shown(&StatusReport { rebuilding: Some("restore".to_owned()), ..healthy() });
     assert!(text.contains("NOT SERVING") && text.contains("restore in progress"), "{text}");
     assert!(text.contains("etcd-manager events"), "{text}");
+}
+
+#[test]
+fn no_quorum_is_stated_only_with_evidence_r21() {
+    let mut report = two_hosts_down();
+    report.quorum = QuorumReport { voters: 3, healthy: 0, tolerance: -2 };
+    assert!(report.is_quorum_unknown());
+    for is_wide in [false, true] {
+        let view = table::StatusView { is_wide, ..table::StatusView::default() };
+        let text = table::status_table(&report, &view);
+        assert!(!text.to_lowercase().contains("no quorum"), "{text}");
+    }
+    (report.members[1].health, report.hosts[1].answers) = ("unhealthy".to_owned(), true);
+    assert_eq!(report.no_quorum_label(), "NO QUORUM");
+    assert_eq!(report.control_fault(), Some("the agents have no quorum"));
+}
+
+#[test]
+fn hosts_that_answer_or_serve_are_not_treated_as_lost_r21() {
+    let mut report = two_hosts_down();
+    report.record_answering(&[]);
+    assert_eq!(report, two_hosts_down());
+    report.agent.host = "10.0.34.15".to_owned();
+    report.record_answering(&["10.0.34.16".to_owned()]);
+    let text = shown(&report);
+    assert!(text.contains("10.0.34.15 is cut off") && !text.contains("--lost"), "{text}");
+    report.notes.clear();
+    assert!(shown(&report).contains("10.0.34.16 (n2) is cut off"));
+
+    let mut report = two_hosts_down();
+    report.quorum.tolerance = 0;
+    assert!(!reachability::without_control_group(&report).text.contains("--lost"));
 }

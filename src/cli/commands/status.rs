@@ -128,6 +128,7 @@ pub(crate) async fn run(
         let found = connect::agent_for(file, &status.agent_options).await;
         let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
         let mut report = connect::status(&mut agent).await?;
+        connect::cross_check(&mut report, file, &status.agent_options).await;
         register_and_update(&mut agent, &mut report, file, environment, ui).await;
         report
     };

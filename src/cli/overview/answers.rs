@@ -106,7 +106,7 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> Ag
     }
     let Ok(tolerance) = u64::try_from(quorum.tolerance) else {
         let needed = quorum.voters / 2 + 1;
-        return answer(Level::Bad, "NO QUORUM", format!("{voters}, {needed} needed"));
+        return answer(Level::Bad, report.no_quorum_label(), format!("{voters}, {needed} needed"));
     };
     if members.iter().any(|member| reports_full_quota(&member.errors)) {
         return answer(Level::Bad, "NO WRITES", "the space quota was exceeded");
@@ -149,8 +149,8 @@ pub(super) fn activity(
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
-    if report.agents_lack_quorum() {
-        return answer(Level::Bad, "BLOCKED", "the agents have no quorum; nothing can be changed");
+    if let Some(fault) = report.control_fault() {
+        return answer(Level::Bad, "BLOCKED", format!("{fault}; nothing can be changed"));
     }
     if let Some(Operation { kind, title, since_ms, step, .. }) = operation {
         let label = match kind.as_str() {

@@ -39,7 +39,14 @@ impl Selection {
     pub(super) async fn connect(&self, address: Option<String>) -> Result<PolledAgent, Failure> {
         let agent = address.or_else(|| self.agent_options.agent.clone());
         let agent_options = AgentOptions { agent, tls: self.agent_options.tls.clone() };
-        PolledAgent::ask(Box::pin(connect::agent_for(&self.file, &agent_options)).await?).await
+        self.ask(Box::pin(connect::agent_for(&self.file, &agent_options)).await?).await
+    }
+
+    /// Fetches the agent's status, and tries the hosts that it cannot reach.
+    pub(super) async fn ask(&self, agent: AgentClient<Channel>) -> Result<PolledAgent, Failure> {
+        let mut source = Box::pin(PolledAgent::ask(agent)).await?;
+        connect::cross_check(&mut source.report, &self.file, &self.agent_options).await;
+        Ok(source)
     }
 
     /// Asks all agents concurrently for a successor to the one that sent `last`. Prefers the first
@@ -87,7 +94,7 @@ impl Selection {
 }
 
 impl PolledAgent {
-    pub(super) async fn ask(mut agent: AgentClient<Channel>) -> Result<Self, Failure> {
+    async fn ask(mut agent: AgentClient<Channel>) -> Result<Self, Failure> {
         let answer = within(STATUS_MAX, agent.status(StatusRequest {})).await?;
         let report = parse(&answer.json, "status")?;
         let lineage = serde_json::from_str::<Lineage>(&answer.lineage_json).ok();

@@ -149,7 +149,7 @@ impl Poller {
                 }
             });
             let source =
-                PolledAgent::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
+                self.selection.ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
             // In a degraded cluster, the duration is mostly time spent waiting.
             if is_healthy(&source.report) {
                 durations.truncate(STATUS_CALLS_KEPT - 1);

@@ -148,7 +148,7 @@ pub(super) async fn by_address(target: Target<'_>, tls: &TlsOptions) -> Result<L
 
 /// Returns the agent unless it belongs to a cluster other than the context's.
 pub(super) async fn verified(
-    Candidate { mut agent, membership }: Candidate,
+    Candidate { mut agent, membership, .. }: Candidate,
     context: &Context,
 ) -> Result<AgentClient<Channel>, Failure> {
     let cluster = match membership.held {

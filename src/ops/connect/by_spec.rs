@@ -38,11 +38,19 @@ impl From<Failure> for Missed {
     }
 }
 
+/// Selects among the members that answer over the network.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Prefer {
+    Quorum,
+    First,
+}
+
 /// Returns the agent given by `--agent`, else a member of the control group, else any agent of the
 /// spec's hosts. This machine's agent is preferred.
 pub(super) async fn search(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
+    prefer: Prefer,
 ) -> Result<AgentClient<Channel>, Missed> {
     if let Some(address) = &agent_options.agent {
         return Ok(named_agent(address, Some(spec), agent_options).await?);
@@ -68,7 +76,11 @@ pub(super) async fn search(
     let routes = routes(spec, context.as_ref(), is_alone);
     let mut probed = probe(&routes, &credentials(spec, agent_options)?, &spec.name).await;
     retain_relevant(&mut probed, spec, is_alone);
-    if let Some(member) = probed.member(&spec.name) {
+    let member = match prefer {
+        Prefer::Quorum => probed.best_member(&spec.name).await,
+        Prefer::First => probed.member(&spec.name),
+    };
+    if let Some(member) = member {
         context.iter().filter(|it| shares_a_host(it, spec)).for_each(|it| probed.refresh(it));
         return Ok(member.agent.clone());
     }

@@ -54,11 +54,17 @@ impl AgentMembership {
     }
 }
 
-/// The index of the first member that no newer spec excludes. An agent that was removed while it
-/// was down still considers itself a member.
+/// The indexes of the members that no newer spec excludes. An agent that was removed while it was
+/// down still considers itself a member.
+pub(super) fn members(cluster: &str, all: &[&AgentMembership]) -> Vec<usize> {
+    let Some(newest) = newest(cluster, all) else { return Vec::new() };
+    (0..all.len())
+        .filter(|&at| all[at].is_member(cluster) && all[at].is_listed_in(newest))
+        .collect()
+}
+
 pub(super) fn first_member(cluster: &str, all: &[&AgentMembership]) -> Option<usize> {
-    let newest = newest(cluster, all)?;
-    all.iter().position(|it| it.is_member(cluster) && it.is_listed_in(newest))
+    members(cluster, all).first().copied()
 }
 
 /// The spec of this cluster with the highest revision.

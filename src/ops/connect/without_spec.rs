@@ -60,7 +60,7 @@ pub(super) async fn search(agent_options: &AgentOptions) -> Result<Option<Reache
         Ok(link) => Ok(Candidate::examine(link).await),
         Err(failure) => Err(failure),
     };
-    if let Ok(Candidate { agent, membership }) = &local
+    if let Ok(Candidate { agent, membership, .. }) = &local
         && let Some(held) = &membership.held
     {
         let is_member = membership.is_member(&held.cluster);
@@ -93,7 +93,7 @@ async fn after_removal(
     let own = || this_host::agent_file().and_then(this_host::credentials);
     let tls = given_or(tls, context.as_ref()).or_else(own).unwrap_or_default();
     let probed = probe(&routes_of(held), &tls, cluster).await;
-    let member = probed.member(cluster);
+    let member = probed.best_member(cluster).await;
     let next = match member {
         Some(member) => format!("using the agent on {}", member.membership.host),
         None => format!(
@@ -155,7 +155,7 @@ async fn by_context(context: Context, tls: &TlsOptions) -> Result<Reached, Failu
     {
         probed.answers.extend(probe(&routes, &tls, name).await.answers);
     }
-    let member = probed.member(name).map(|member| member.agent.clone());
+    let member = probed.best_member(name).await.map(|member| member.agent.clone());
     let agent = if let Some(agent) = member {
         probed.refresh(&context);
         agent

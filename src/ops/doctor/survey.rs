@@ -129,6 +129,9 @@ impl<'a> Survey<'a> {
         let applied = applied.and_then(|(source, text)| spec::parse(source.as_ref(), &text).ok());
         let applied = applied.filter(|it| survey.entry.is_ok() || is_selected(&it.spec));
         (survey.status, survey.is_applied) = (status, applied.is_some());
+        if let Ok(report) = &mut survey.status {
+            connect::cross_check(report, path, &scope.agent_options).await;
+        }
         survey.loaded = applied.or_else(|| survey.file.clone()?.ok());
         survey.hosts = survey.select_hosts()?;
         Ok(survey)

@@ -123,7 +123,8 @@ fn doctor_and_the_bundle_work_without_a_quorum_and_without_an_agent() -> Result<
     hosts.power_off(17)?;
     let found = wait::until_blocking(SOON, "the loss is seen", || {
         let found = Findings::of(&hosts.run(&DOCTOR)?, 1)?;
-        let cluster = found.expect("cluster", "problem", "", phrases::agent::AGENTS_LACK_QUORUM)?;
+        let cluster =
+            found.expect("cluster", "problem", "", phrases::agent::MAJORITY_UNREACHABLE)?;
         ensure!(cluster["remedy"].to_string().contains("recover --lost n16,n17"), "{cluster}");
         anyhow::Ok(found)
     })?;

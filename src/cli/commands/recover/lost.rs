@@ -22,7 +22,7 @@ use wire::agentpb::{EvidenceResponse, agent_client::AgentClient};
 use super::{
     Job, check_possible, consent,
     document::Plan,
-    names::Lost,
+    names::{Lost, MAY_SERVE},
     snapshot_file,
     verdict::{Situation, with_lost},
 };
@@ -352,9 +352,29 @@ fn check_needed(evidence: &EvidenceResponse) -> Result<(), Failure> {
 fn not_lost(node: &str, lost: &Lost, plan: &Plan) -> Option<String> {
     let voter = plan.voters.iter().find(|voter| voter.node == node)?;
     (voter.class != "LOST" && !lost.hosts.contains(&voter.host)).then(|| {
+        // R21
+        if plan.serves() {
+            return format!("{node} is not lost: its host responds, and the cluster has a quorum. Run `etcd-manager status` for the next step");
+        }
         format!(
-            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`, or power its host off. If the host was reinstalled, see docs/guides/repair/recover.md",
+            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`. {MAY_SERVE}. If the host was reinstalled, see docs/guides/repair/recover.md",
             voter.reason
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_never_advises_powering_off_a_serving_member_r21() {
+        for (verdict, mentions_power) in [("serves", false), ("wait", true)] {
+            let voter = json!({ "node": "n2", "host": "h2", "class": "INTACT", "reason": "" });
+            let document = json!({ "verdict": verdict, "voters": [voter] });
+            let plan = Plan::parse(&document.to_string()).unwrap();
+            let refusal = not_lost("n2", &Lost::default(), &plan).unwrap();
+            assert_eq!(refusal.contains("power"), mentions_power, "{refusal}");
+        }
+    }
 }

@@ -7,6 +7,8 @@ use ops::outcome::{Failure, REFUSED, USAGE};
 use spec::ClusterSpec;
 
 const PROBE_MAX: Duration = Duration::from_secs(2);
+/// R21: a host that responds may belong to a quorum that this command has not seen.
+pub(super) const MAY_SERVE: &str = "The host may still be serving; check with `etcd-manager status` on it. Only if it has no quorum and you give it up, power it off";
 
 /// What an operator has declared lost.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,13 +34,13 @@ impl Lost {
                 None => unreachable.push(host),
                 Some(sign) if names.iter().any(|it| hosts_of_zone(spec, it).contains(&host)) => {
                     let text = format!(
-                        "nothing was changed: the zone of {host} is not lost: {sign}. Power that host off, or name only the lost hosts in `--lost`"
+                        "nothing was changed: the zone of {host} is not lost: {sign}. Name only the lost hosts in `--lost`. {MAY_SERVE}"
                     );
                     return Err(Failure::new(REFUSED, text));
                 }
                 Some(sign) if names.contains(&host) && spec.node(&host).is_none() => {
                     let text = format!(
-                        "nothing was changed: {host} is not lost: {sign}. Start its agent and leave it out of `--lost`, or power it off"
+                        "nothing was changed: {host} is not lost: {sign}. Leave it out of `--lost`, and make sure that its agent runs. {MAY_SERVE}"
                     );
                     return Err(Failure::new(REFUSED, text));
                 }

@@ -24,7 +24,14 @@ pub(super) fn status_within(
     let fetch = move || -> Result<Option<StatusReport>, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let call = Box::pin(async {
-            connect::status(&mut connect::agent_for(&file, &agent_options).await?).await
+            let started = tokio::time::Instant::now();
+            let mut agent = connect::agent_for(&file, &agent_options).await?;
+            let mut report = connect::status(&mut agent).await?;
+            // A status that has arrived must not be lost to the time limit.
+            if started.elapsed() + connect::CROSS_CHECK_MAX * 2 < limit {
+                connect::cross_check(&mut report, &file, &agent_options).await;
+            }
+            Ok::<_, Failure>(report)
         });
         let result = runtime.block_on(async { tokio::time::timeout(limit, call).await });
         runtime.shutdown_background();

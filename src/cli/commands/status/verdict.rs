@@ -77,7 +77,7 @@ fn critical_fault(report: &StatusReport) -> Option<&'static str> {
     } else if report.comparison.as_ref().is_some_and(|it| it.disputed) {
         Some("the members' data differs")
     } else {
-        report.agents_lack_quorum().then_some("the agents have no quorum")
+        report.control_fault()
     }
 }
 

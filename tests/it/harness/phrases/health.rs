@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 
-pub(crate) const NO_QUORUM: &str = "NO QUORUM";
+pub(crate) const QUORUM_UNKNOWN: &str = "QUORUM UNKNOWN";
+pub(crate) const CUT_OFF: &str = "is cut off from";
 pub(crate) const NO_WRITES: &str = "NO WRITES";
 pub(crate) const UNMANAGED_AND_SERVING: &str = "has a quorum and is serving";
 pub(crate) const CANNOT_START: &str = "could not be started";

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use super::tmux::Tmux;
 use crate::harness::{
     hosts::{Hosts, joined},
-    phrases::{health::NO_QUORUM, live},
+    phrases::{health::QUORUM_UNKNOWN, live},
     wait,
 };
 
@@ -142,7 +142,7 @@ fn soak_top_follows_a_partition_a_lost_quorum_and_the_recovery() -> Result<()> {
         hosts.network.cut(host)?;
         hosts.power_off(host)?;
     }
-    tmux.shows(&[NO_QUORUM, "via 10.0.34.15"])?;
+    tmux.shows(&[QUORUM_UNKNOWN, "via 10.0.34.15"])?;
     let recover = "recover --lost n16,n17 --yes --accept-loss any --agent 10.0.34.15";
     let recover = hosts.run_in_background(&recover.split(' ').collect::<Vec<_>>());
     // The control group is recovered first, which can take most of one wait.

@@ -100,7 +100,7 @@ fn soak_the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
     let text = wait::until_blocking(SOON, "the loss is seen", || {
         let text = hosts.run_at(15, &["status"])?.out;
         ensure!(
-            text.contains(phrases::health::NO_QUORUM) && next_command(&text)?[0] == "recover",
+            text.contains(phrases::health::QUORUM_UNKNOWN) && next_command(&text)?[0] == "recover",
             "{text}"
         );
         anyhow::Ok(text)

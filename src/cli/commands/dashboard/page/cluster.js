@@ -121,7 +121,8 @@ function renderQuorum({ quorum: { voters, healthy, tolerance }, members }) {
   // A member whose agent is down may well be healthy.
   const isUncertain = members.some((member) => member.health === "unknown");
   const none = isUncertain ? "May survive no failure" : "Survives no failure";
-  const text = tolerance < 0 ? "No quorum" : tolerance ? `Survives ${count(tolerance, "failure")}` : none;
+  const lost = isUncertain ? "No quorum seen" : "No quorum";
+  const text = tolerance < 0 ? lost : tolerance ? `Survives ${count(tolerance, "failure")}` : none;
   const votes = Array.from({ length: voters }, (_, index) =>
     element("span", index < healthy ? `vote ${level}` : "vote"),
   );

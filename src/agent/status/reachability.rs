@@ -1,0 +1,111 @@
+//! Statements and advice about hosts that the reporting agent cannot reach. Such hosts may be
+//! serving (R21). Pure.
+
+use crate::status::{Advice, HostReport, StatusReport};
+
+impl StatusReport {
+    /// Whether no quorum was observed, but the voters of unknown health could complete one.
+    #[must_use]
+    pub fn is_quorum_unknown(&self) -> bool {
+        let unknown = self.unknown_voters();
+        self.quorum.tolerance < 0
+            && unknown > 0
+            && self.quorum.healthy + unknown > self.quorum.voters / 2
+    }
+
+    /// The headline for a negative tolerance.
+    #[must_use]
+    pub fn no_quorum_label(&self) -> &'static str {
+        if self.is_quorum_unknown() { "QUORUM UNKNOWN" } else { "NO QUORUM" }
+    }
+
+    /// The observation behind [`Self::agents_lack_quorum`], if that is true.
+    #[must_use]
+    pub fn control_fault(&self) -> Option<&'static str> {
+        let unreachable = self.hosts.iter().filter(|host| !host.answers).count();
+        let text = if unreachable > 0 && unreachable * 2 >= self.hosts.len() {
+            "this agent cannot reach a majority"
+        } else {
+            "the agents have no quorum"
+        };
+        self.agents_lack_quorum().then_some(text)
+    }
+
+    /// Records that the agents of these unreachable hosts answer the command, and corrects the advice.
+    pub fn record_answering(&mut self, hosts: &[String]) {
+        for host in &mut self.hosts {
+            host.answers_client = hosts.contains(&host.host);
+        }
+        // Advice that treats a host as lost never has a command, because it needs a decision.
+        let has_command = self.advice.as_ref().is_some_and(|it| it.command.is_some());
+        if hosts.is_empty() || has_command || self.readdressing {
+            return;
+        }
+        let repair = format!(
+            "repair the connection from {} to {}; these hosts are running",
+            self.agent.host,
+            hosts.join(", ")
+        );
+        let first = lookup_remedy(self).unwrap_or(&repair);
+        self.advice = Some(Advice::manual(format!(
+            "{first}. To check the routes, ports and certificates, run `etcd-manager doctor`"
+        )));
+    }
+}
+
+/// The problem of an unreachable host. `nodes` follows its name.
+pub(super) fn host_problem(report: &StatusReport, host: &HostReport, nodes: &str) -> String {
+    let (own, name) = (&report.agent.host, &host.host);
+    let reason = host.reason.as_deref().unwrap_or("reason unknown");
+    if !host.answers_client {
+        format!("agent on {name}{nodes} is unreachable: {reason}")
+    } else if report.agents_lack_quorum() {
+        format!("{own} is cut off from {name}{nodes}, which answers this machine: {reason}")
+    } else {
+        format!("{name}{nodes} is cut off from {own}, but answers this machine: {reason}")
+    }
+}
+
+/// The remedy if the system's resolver failed for a host.
+fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
+    let mut reasons = report.hosts.iter().filter_map(|host| host.reason.as_deref());
+    reasons.any(|reason| reason.contains("failed to lookup address")).then_some(
+        "fix name resolution on the hosts (/etc/resolv.conf or /etc/hosts); the unreachable ones may be running",
+    )
+}
+
+/// Declaring a host lost is the operator's decision, so the command is only part of the text.
+pub(super) fn unless_lost(report: &StatusReport, arguments: &str) -> Advice {
+    let first = lookup_remedy(report).unwrap_or(
+        "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host",
+    );
+    Advice::manual(format!(
+        "{first}. Only if they are permanently lost, run `etcd-manager {arguments}`"
+    ))
+}
+
+pub(super) fn without_control_group(report: &StatusReport) -> Advice {
+    let unreachable = report.hosts.iter().filter(|host| !host.answers);
+    let unreachable: Vec<&String> = unreachable.map(|host| &host.host).collect();
+    if unreachable.is_empty() {
+        return Advice::run(
+            "all agents are reachable, but have no quorum. Unless they have just started, recover the control group",
+            "control recover",
+        );
+    }
+    // The reachable voters are too few for the observed quorum, so unreachable ones serve.
+    if report.quorum.tolerance >= 0 && report.quorum.healthy <= report.quorum.voters / 2 {
+        return Advice::manual(lookup_remedy(report).unwrap_or(
+            "the members still have a quorum. Start or reconnect the unreachable agents; `etcd-manager apply` enrols a reinstalled host",
+        ));
+    }
+    // One node identifies its host.
+    let names = unreachable.into_iter().map(|host| {
+        let member = report.members.iter().find(|member| member.host.as_ref() == Some(host));
+        member.map_or(host, |member| &member.name).as_str()
+    });
+    unless_lost(
+        report,
+        &format!("recover --lost {}", base::shell::word(&names.collect::<Vec<_>>().join(","))),
+    )
+}
