@@ -66,6 +66,18 @@ enum Recovery {
     ByCommand,
 }
 
+impl Recovery {
+    fn of(state: &ControlState, spec: &ClusterSpec, now_ms: u64) -> Self {
+        // No automatic recovery starts while an operator has stopped or drained a voter.
+        let stopped = state.stopped();
+        let is_automatic = spec.recovery.mode == RecoveryMode::Auto
+            && spec.auto_recovery_obstacle().is_none()
+            && quorum_loss::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
+            && !quorum_loss::voters(state).iter().any(|voter| stopped.contains(voter));
+        if is_automatic { Self::Automatic } else { Self::ByCommand }
+    }
+}
+
 impl Situation {
     pub(super) fn of(
         state: &ControlState,
@@ -77,14 +89,7 @@ impl Situation {
     ) -> Self {
         let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
         let members: Vec<String> = members.map(str::to_owned).collect();
-        let recovery = if spec.recovery.mode == RecoveryMode::Auto
-            && spec.auto_recovery_obstacle().is_none()
-            && quorum_loss::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
-        {
-            Recovery::Automatic
-        } else {
-            Recovery::ByCommand
-        };
+        let recovery = Recovery::of(state, spec, now_ms);
         let voters = quorum_loss::voters(state);
         let grounds = total_loss(state, &voters, answers, observation)
             .or_else(|| quorum_loss::grounds(&voters, observation));
@@ -456,6 +461,9 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {
 
 #[cfg(test)]
 mod tests {
+    use control::{BootstrapPhase, LineageRecord};
+    use plan::fixture::PlanFixture;
+
     use super::*;
     use crate::status::{LastRequest, tests::report};
 
@@ -569,5 +577,17 @@ mod tests {
             let advice = advise(lost, unreachable, recovery);
             assert!(advice.text.contains(text) && advice.command.is_none(), "{advice:?}");
         }
+    }
+
+    #[test]
+    fn no_automatic_recovery_is_announced_while_a_voter_is_stopped() {
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.spec.recovery.mode = RecoveryMode::Auto;
+        fixture.spec.recovery.loss_max = u64::MAX;
+        let lineage = LineageRecord { lineage: fixture.lineage(), phase: BootstrapPhase::Formed };
+        let mut state = ControlState { lineage: Some(lineage), ..Default::default() };
+        assert_eq!(Recovery::of(&state, &fixture.spec, 0), Recovery::Automatic);
+        state.nodes.entry("n1".to_owned()).or_default().desired = Some(false);
+        assert_eq!(Recovery::of(&state, &fixture.spec, 0), Recovery::ByCommand);
     }
 }
