@@ -2,7 +2,7 @@
 
 use backup::BackupId;
 use control::{ControlState, GoalOutcome};
-use plan::{Action, DataDir, Fact, Observation, Plan, Process};
+use plan::{Action, DataDir, Fact, Health, Observation, Plan, Process};
 use spec::{ClusterSpec, RecoveryMode};
 
 use crate::{
@@ -49,6 +49,8 @@ pub(super) struct Situation {
     unmounted: Vec<(String, String)>,
     /// The first node whose host in the spec is unreachable and not confirmed lost, and that host.
     unreachable: Option<(String, String)>,
+    /// The result of [`hung`].
+    hung: Option<String>,
 }
 
 #[derive(Debug)]
@@ -141,6 +143,7 @@ impl Situation {
                 .any(|it| it.data_dir == Fact::Known(DataDir::Fenced)),
             unmounted: host::mount_problems(observation),
             unreachable: unreachable(state, spec, answers),
+            hung: hung(observation),
             has_pending_spec: state.has_pending_spec(),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
@@ -170,6 +173,19 @@ fn unreachable(
     let node =
         nodes.find(|node| answers.iter().any(|it| it.host == node.host && it.facts.is_err()))?;
     Some((node.name.clone(), node.host.clone()))
+}
+
+/// The first running node that does not answer its own agent. A status call needs no quorum, so a
+/// partition is not the cause. A restart would not repair a certificate.
+fn hung(observation: &Observation) -> Option<String> {
+    let node = observation.nodes.iter().find(|node| {
+        matches!(node.process, Fact::Known(Process::Running(_)))
+            && matches!(node.health, Fact::Known(Health::Unhealthy(_)))
+            && node.status.known().is_none()
+            && node.bad_certificates.is_none()
+            && !node.runs_without_data()
+    });
+    node.map(|node| node.name.clone())
 }
 
 fn nodes_to_start(plan: &Plan) -> Vec<String> {
@@ -367,6 +383,14 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     advice
         .or_else(|| without_host(report, situation))
         .or_else(|| for_crash(report, situation, &apply))
+        .or_else(|| situation.hung.as_deref().map(for_hung))
+}
+
+/// The node may only be busy, so the command is only part of the text.
+fn for_hung(node: &str) -> Advice {
+    Advice::manual(format!(
+        "{node} is running, but does not answer its own agent. If that lasts, run `etcd-manager restart {node}`"
+    ))
 }
 
 /// The advice if a node keeps exiting while a change is unfinished, which is then the likely cause.
@@ -490,6 +514,7 @@ mod tests {
                 is_fenced: false,
                 unmounted: Vec::new(),
                 unreachable: None,
+                hung: None,
                 has_windows: false,
                 has_pending_spec: false,
                 without_data: Vec::new(),
@@ -530,6 +555,7 @@ mod tests {
             is_fenced: false,
             unmounted: Vec::new(),
             unreachable: None,
+            hung: None,
             has_windows: false,
             has_pending_spec: false,
             without_data: Vec::new(),
@@ -589,5 +615,17 @@ mod tests {
         assert_eq!(Recovery::of(&state, &fixture.spec, 0), Recovery::Automatic);
         state.nodes.entry("n1".to_owned()).or_default().desired = Some(false);
         assert_eq!(Recovery::of(&state, &fixture.spec, 0), Recovery::ByCommand);
+    }
+
+    #[test]
+    fn a_restart_is_advised_only_for_a_member_that_does_not_answer_its_agent() {
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.make_unhealthy("n2", "timed out");
+        assert_eq!(hung(&fixture.observation), None);
+        fixture.observed_mut("n2").status = Fact::Unknown("timed out".to_owned());
+        let advice = for_hung(&hung(&fixture.observation).unwrap());
+        assert!(advice.text.ends_with("`etcd-manager restart n2`"), "{advice:?}");
+        fixture.observed_mut("n2").bad_certificates = Some("expired".to_owned());
+        assert_eq!(hung(&fixture.observation), None);
     }
 }
