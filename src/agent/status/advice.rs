@@ -51,6 +51,8 @@ pub(super) struct Situation {
     unreachable: Option<(String, String)>,
     /// The result of [`hung`].
     hung: Option<String>,
+    /// A declared user that only `user add` can create.
+    missing_user: Option<String>,
 }
 
 #[derive(Debug)]
@@ -81,6 +83,10 @@ impl Recovery {
 }
 
 impl Situation {
+    pub(super) fn with_missing_user(self, missing_user: Option<String>) -> Self {
+        Self { missing_user, ..self }
+    }
+
     pub(super) fn of(
         state: &ControlState,
         spec: &ClusterSpec,
@@ -144,6 +150,7 @@ impl Situation {
             unmounted: host::mount_problems(observation),
             unreachable: unreachable(state, spec, answers),
             hung: hung(observation),
+            missing_user: None,
             has_pending_spec: state.has_pending_spec(),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
@@ -326,6 +333,12 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     let now = if situation.has_windows { " --now" } else { "" };
     if let Some((node, text)) = to_replace(report, situation) {
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
+    }
+    if let Some(user) = &situation.missing_user
+        && report.members.iter().all(|it| it.health == "healthy")
+    {
+        let text = "create the missing user from the workstation; the hosts lack its password";
+        return Some(Advice::run(text, &format!("user add {}", base::shell::word(user))));
     }
     let apply = format!(
         "apply {}",
@@ -515,6 +528,7 @@ mod tests {
                 unmounted: Vec::new(),
                 unreachable: None,
                 hung: None,
+                missing_user: None,
                 has_windows: false,
                 has_pending_spec: false,
                 without_data: Vec::new(),
@@ -556,6 +570,7 @@ mod tests {
             unmounted: Vec::new(),
             unreachable: None,
             hung: None,
+            missing_user: None,
             has_windows: false,
             has_pending_spec: false,
             without_data: Vec::new(),

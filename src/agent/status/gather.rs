@@ -73,7 +73,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     let current = if was_removed { Err(catch_up::StaleState::Removed) } else { current };
     let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
-    let (plan, unprotected) = super::accounts::plan(cluster, &state, &spec, &observation).await;
+    let (plan, accounts) = super::accounts::plan(cluster, &state, &spec, &observation).await;
     report.cluster.clone_from(&spec.name);
     let is_whole = !spec.nodes.iter().any(|node| state.lost.get(&node.name) == Some(&node.host));
     report.converged = plan.is_converged() && is_whole && state.goal.is_none() && current.is_ok();
@@ -110,7 +110,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &state, &observation);
     report.weak_points = super::zones::weak_points(&report, &observation);
-    report.warnings = loss_warning(&state, now_ms).into_iter().chain(unprotected).collect();
+    report.warnings = loss_warning(&state, now_ms).into_iter().chain(accounts.warning).collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
     if let Some(desired) = &spec.backup {
         add_backups(&mut report, cluster, desired, &answers).await;
@@ -121,7 +121,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     add_comparison(&mut report, &state, &spec, &answers);
     mark_full_quota(&mut report);
     let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
-    advice::add(&mut report, &situation, is_current);
+    advice::add(&mut report, &situation.with_missing_user(accounts.missing_user), is_current);
     let take_back = super::manual_restore::advice(&state, &spec, &observation);
     report.advice = take_back.filter(|_| is_current).or(report.advice);
     report
