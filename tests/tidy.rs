@@ -168,6 +168,7 @@ const TOP_LEVEL: &[&str] = &[
     ".ci",
     ".config",
     ".git",
+    ".github",
     ".gitignore",
     ".local",
     "CHANGELOG.md",
