@@ -164,7 +164,9 @@ impl Frames {
             if chunk.is_empty() {
                 return Ok(end - offset);
             }
-            if let Some(position) = chunk.iter().rposition(|byte| *byte != 0) {
+            if !is_zero(chunk)
+                && let Some(position) = chunk.iter().rposition(|byte| *byte != 0)
+            {
                 end = at + widen(position) + 1;
             }
             at += widen(chunk.len());
@@ -178,12 +180,20 @@ impl Frames {
             if chunk.is_empty() {
                 return Ok(None);
             }
-            if let Some(position) = chunk.iter().position(|byte| *byte != 0) {
+            if !is_zero(chunk)
+                && let Some(position) = chunk.iter().position(|byte| *byte != 0)
+            {
                 return Ok(Some(offset + widen(position)));
             }
             offset += widen(chunk.len());
         }
     }
+}
+
+/// Most of a preallocated segment is zero. Comparing blocks is much faster than testing each byte.
+fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROES: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROES.len()).all(|block| ZEROES.starts_with(block))
 }
 
 fn bad(what: &'static str, torn: bool) -> Frame {
