@@ -3,7 +3,8 @@
 //!
 //! Each host has its own files and programs, and its node runs as the user `etcd`. Commands run on
 //! the workstation, through the context that `init` saved. The spec differs from the one that
-//! `init` writes only in [`TIMERS`], the bcrypt cost, the server and [`Profile::settings`].
+//! `init` writes only in [`TIMERS`], [`BALLAST`], the bcrypt cost, the server and
+//! [`Profile::settings`].
 
 use std::{fs, path::PathBuf};
 
@@ -21,6 +22,8 @@ pub(super) const AGENT_CONFIG: &str = "/etc/etcd-manager/agent.toml";
 
 const TIMERS: &str = "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nafter = \"2s\"\n\
     [backup]\ndelta-every = \"2s\"\n";
+/// In /dev/shm, the default size would make the kernel clear 256 MiB of memory for each host.
+const BALLAST: &str = "[space]\nballast = 1048576\n";
 
 /// The `etcdctl` commands that enable authentication. The user `app` may read and write all keys.
 const ACCOUNTS: [&[&str]; 8] = [
@@ -195,6 +198,7 @@ impl Hosts {
     ) -> Result<String> {
         let mut spec = production.initial.clone();
         merge_text(&mut spec, TIMERS)?;
+        merge_text(&mut spec, BALLAST)?;
         if production.server == Kind::Real33 {
             // This version can neither restrict its peers nor set the bcrypt cost.
             spec["tls"].as_table_mut().context("[tls]")?.remove("restrict-peers");
