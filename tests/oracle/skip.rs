@@ -1,6 +1,6 @@
 //! Skips a test that lacks a tool or a privilege.
 //!
-//! The test fails with [`Unavailable`], so it cleans up as after any failure. Outside CI, `scripts/lib/run-test` finds
+//! The test fails with [`Unavailable`], so it cleans up as after any failure. Outside CI, `tests/runner` finds
 //! the reason in a file and reports the test as skipped. In CI the failure stands.
 
 /// A tool or privilege that a test needs is missing.

@@ -26,7 +26,8 @@ impl Port {
     /// # Errors
     /// If the whole range is in use.
     pub(crate) fn take() -> Result<Self> {
-        let dir = PathBuf::from("/tmp/etcd-manager-test-ports");
+        // Another user could not write to the directory.
+        let dir = PathBuf::from(format!("/tmp/etcd-manager-test-ports-{}", nix::unistd::getuid()));
         fs::create_dir_all(&dir)?;
         let start = u16::try_from(process::id() % u32::from(COUNT))?;
         for step in 0..COUNT {
