@@ -14,17 +14,21 @@ pub(crate) enum Release {
     /// Commit e3bad29: control entries up to version 11, recovery, backups and deltas.
     Second,
     /// Commit 5c026af: control entries up to version 14, backup format 3, TLS, tokens and contexts.
+    Third,
+    /// Commit a4f8a3e: control entries up to version 17, store format 2, rebuild kits and audit logs.
+    /// A test that needs a release to lack a feature must not use this name, which moves on.
     Latest,
 }
 
 impl Release {
-    const ALL: [Self; 3] = [Self::Oldest, Self::Second, Self::Latest];
+    const ALL: [Self; 4] = [Self::Oldest, Self::Second, Self::Third, Self::Latest];
 
     pub(crate) const fn commit(self) -> &'static str {
         match self {
             Self::Oldest => "23db566",
             Self::Second => "e3bad29",
-            Self::Latest => "5c026af",
+            Self::Third => "5c026af",
+            Self::Latest => "a4f8a3e",
         }
     }
 

@@ -136,14 +136,14 @@ fn reported(hosts: &Hosts, number: u8) -> Result<Option<String>> {
 
 #[test]
 fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()> {
-    Release::Oldest.or_all_in_soak(upgrade_one_after_another)
+    Release::Latest.or_all_in_soak(upgrade_one_after_another)
 }
 
 fn upgrade_one_after_another(release: Release) -> Result<()> {
     let released = Build::Released(release);
     let check_features = match release {
         Release::Oldest => refuses_what_is_new,
-        Release::Second | Release::Latest => backups_and_defragmentation_work,
+        Release::Second | Release::Third | Release::Latest => backups_and_defragmentation_work,
     };
     let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
     hosts.apply()?;
@@ -170,23 +170,45 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     hosts.await_converged(first)?;
     // A downgrade works as long as the log holds nothing that the release does not understand.
     exchange(&mut hosts, first, released)?;
-    for number in hosts.numbers.clone() {
-        exchange(&mut hosts, number, Build::This)?;
-    }
-    wait::until_blocking(Duration::from_secs(30), "all agents are of one build", || {
-        let reported = reported(&hosts, first)?;
-        ensure!(reported.is_none(), "{reported:?}");
-        Ok::<_, anyhow::Error>(())
-    })?;
-    hosts.write_spec(&flags(7000))?;
-    // The agents may not have elected a leader yet.
-    wait::until_blocking(SOON, "the last apply", || hosts.apply())?;
+    finish_upgrade(&mut hosts, first)?;
     hosts.await_converged(18)?;
     if release == Release::Oldest {
         downgrade_is_refused(&mut hosts, first)?;
     }
     load.check_on(hosts.urls())?;
     Ok(())
+}
+
+/// Upgrades every agent, then restarts the nodes.
+fn finish_upgrade(hosts: &mut Hosts, first: u8) -> Result<()> {
+    for number in hosts.numbers.clone() {
+        exchange(hosts, number, Build::This)?;
+    }
+    wait::until_blocking(Duration::from_secs(30), "all agents are of one build", || {
+        let reported = reported(hosts, first)?;
+        ensure!(reported.is_none(), "{reported:?}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    hosts.write_spec(&flags(7000))?;
+    // The agents may not have elected a leader yet.
+    wait::until_blocking(SOON, "the last apply", || hosts.apply())
+}
+
+/// R13: an agent is not sent an entry that it cannot read, and exits if it finds one.
+#[test]
+fn a_new_feature_waits_for_the_last_agent_and_then_prevents_a_downgrade() -> Result<()> {
+    let mut hosts = Hosts::of_release(Release::Oldest, 3, 0, &flags(5000))?;
+    hosts.apply()?;
+    let leader = hosts.leader()?;
+    let first = *hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
+    exchange(&mut hosts, first, Build::This)?;
+    data_stays(&mut hosts, first)?;
+    for number in [leader, first] {
+        let_lead(&mut hosts, number)?;
+        refuses_what_is_new(&hosts, (leader, first))?;
+    }
+    finish_upgrade(&mut hosts, first)?;
+    downgrade_is_refused(&mut hosts, first)
 }
 
 /// Once the spec has a key that the oldest release does not know, its agent exits and leaves its node running.
@@ -268,7 +290,7 @@ fn data_stays(hosts: &mut Hosts, via: u8) -> Result<()> {
     Ok(())
 }
 
-/// The latest release knows these commands, so they work through an agent of either build.
+/// Every release but the oldest knows these commands, so they work through an agent of either build.
 fn backups_and_defragmentation_work(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     hosts.write_spec(&format!("{}[backup]\nto = \"data/backups\"\n", flags(6050)))?;
     hosts.apply()?;

@@ -264,7 +264,7 @@ fn soak_one_or_two_voters_must_confirm_the_interruption() -> Result<()> {
 
 #[test]
 fn soak_a_drain_is_refused_until_the_last_agent_is_upgraded() -> Result<()> {
-    let build = Build::Released(Release::Latest);
+    let build = Build::Released(Release::Third);
     let mut hosts = Hosts::before_apply(Profile { build, ..Profile::with("") })?;
     hosts.apply()?;
     hosts.exchange(15, Build::This)?;
@@ -281,7 +281,7 @@ fn soak_a_drain_is_refused_until_the_last_agent_is_upgraded() -> Result<()> {
 
 #[test]
 fn soak_upgraded_agents_accept_the_store_format_and_restart_without_an_alert() -> Result<()> {
-    let build = Build::Released(Release::Latest);
+    let build = Build::Released(Release::Third);
     let mut hosts = Hosts::before_apply(Profile { build, ..Profile::with("") })?;
     hosts.apply()?;
     hosts.exchange(15, Build::This)?;

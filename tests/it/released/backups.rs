@@ -25,6 +25,7 @@ use crate::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
+const WITH_BACKUPS: [Release; 3] = [Release::Second, Release::Third, Release::Latest];
 const KEY: [&str; 2] = ["--key-file", "backup.key"];
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata");
 
@@ -130,23 +131,29 @@ fn restore_golden(release: Release, directory: &str, key_options: &[&str]) -> Re
 
 #[test]
 fn the_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    [Release::Second, Release::Latest]
+    WITH_BACKUPS
         .into_iter()
         .try_for_each(|release| restore_golden(release, "plain", &[]).context(release.commit()))
 }
 
 #[test]
 fn the_encrypted_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    [Release::Second, Release::Latest].into_iter().try_for_each(|release| {
+    WITH_BACKUPS.into_iter().try_for_each(|release| {
         restore_golden(release, "encrypted", &KEY).context(release.commit())
     })
 }
 
 #[test]
 fn golden_backups_restore_their_v2_keys() -> Result<()> {
+    [Release::Third, Release::Latest]
+        .into_iter()
+        .try_for_each(|release| restore_v2_keys(release).context(release.commit()))
+}
+
+fn restore_v2_keys(release: Release) -> Result<()> {
     for (directory, key) in [("v2-stock", &[][..]), ("v2-encrypted", &KEY)] {
         let managed = Managed::new(1, "[defaults.flags]\nenable-v2 = true\n")?;
-        copy_golden(&managed, Release::Latest, directory)?;
+        copy_golden(&managed, release, directory)?;
         managed.ended(&[&["restore", "--confirm", "it", "--from", "golden"], key].concat(), 0)?;
         ensure_safety_eq!(keys_of(&managed, &[])?, "v3=value", "{directory}");
         for (key, expected) in [

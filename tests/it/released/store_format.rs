@@ -46,7 +46,7 @@ async fn roll_back(cluster: &mut Cluster, index: usize) -> Result<()> {
     let node = &mut cluster.nodes[index];
     let before = hash(node).await?;
     node.stop()?;
-    node.release = Some(Release::Latest);
+    node.release = Some(Release::Third);
     node.start()?;
     cluster.ready().await?;
     let node = &cluster.nodes[index];
@@ -57,7 +57,7 @@ async fn roll_back(cluster: &mut Cluster, index: usize) -> Result<()> {
 
 async fn released_member() -> Result<Cluster> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &["--snapshot-count=10"])?;
-    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].release = Some(Release::Third);
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     fill(&cluster.nodes[0]).await?;
@@ -91,7 +91,7 @@ async fn soak_a_member_that_joins_during_an_upgrade_can_be_rolled_back() -> Resu
         let mut cluster = released_member().await?;
         // After a restart, the leader has no entries from before its snapshot.
         cluster.nodes[0].stop()?;
-        cluster.nodes[0].release = (!is_leader_upgraded).then_some(Release::Latest);
+        cluster.nodes[0].release = (!is_leader_upgraded).then_some(Release::Third);
         cluster.nodes[0].start()?;
         cluster.ready().await?;
         let new = cluster.reserve(Kind::Ours)?;

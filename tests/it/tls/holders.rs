@@ -257,7 +257,7 @@ fn soak_a_cluster_of_stock_etcd_knows_its_certificates() -> Result<()> {
 
 #[test]
 fn soak_registration_waits_for_an_upgrade_but_revocation_does_not() -> Result<()> {
-    let build = Build::Released(Release::Latest);
+    let build = Build::Released(Release::Third);
     let mut hosts = Hosts::new(Profile { build, ..Profile::of(Kind::Ours) })?;
     hosts.install_on_workstation(Build::This)?;
     hosts.exchange(15, Build::This)?;

@@ -1,5 +1,5 @@
 //! On the production profile, certificates work for every client library, and only for their
-//! purpose. `pki upgrade` brings a cluster of the latest release to the same state.
+//! purpose. `pki upgrade` brings a cluster of release 5c026af to the same state.
 
 use std::{
     fs,
@@ -123,7 +123,7 @@ fn closed_window() -> Result<String> {
 }
 
 fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
-    let build = Build::Released(Release::Latest);
+    let build = Build::Released(Release::Third);
     let settings = &closed_window()?;
     let mut hosts = Hosts::new(Profile { build, settings, ..Profile::of(server) })?;
     hosts.succeed(&["pki", "issue", "viewer", "--for", "reader"])?;
@@ -193,6 +193,6 @@ fn pki_upgrade_corrects_a_released_cluster_of_etcd_node() -> Result<()> {
 }
 
 #[test]
-fn pki_upgrade_corrects_a_released_cluster_of_stock_etcd() -> Result<()> {
+fn soak_pki_upgrade_corrects_a_released_cluster_of_stock_etcd() -> Result<()> {
     a_released_cluster_is_corrected_under_load(Kind::Real37)
 }

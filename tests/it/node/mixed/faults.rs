@@ -319,7 +319,7 @@ async fn etcd_node_alone_keeps_renewed_leases_through_faults() -> Result<()> {
 async fn soak_the_watch_and_lease_checks_find_the_faults_of_5c026af() -> Result<()> {
     let ((seed, random), stock) = (soak::random(), Kind::Real37);
     let mut run = Run { rig: Rig::start(stock, [Ours; 3], seed).await?, stock, random };
-    run.rig.cluster.nodes.iter_mut().for_each(|node| node.release = Some(Release::Latest));
+    run.rig.cluster.nodes.iter_mut().for_each(|node| node.release = Some(Release::Third));
     run.play(&mut [Episode::KillAll]).await?;
     run.play(&mut [Episode::FreezeDuringExpiry]).await?;
     let verdicts = [run.rig.watches.end().await?, run.rig.leases.end()?];

@@ -50,7 +50,7 @@ async fn has_key(node: &Node, depth: usize) -> Result<bool> {
 #[tokio::test]
 async fn a_transaction_that_a_release_cannot_decode_is_refused() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 2], &[])?;
-    cluster.nodes[1].release = Some(Release::Latest);
+    cluster.nodes[1].release = Some(Release::Third);
     cluster.nodes.iter_mut().try_for_each(Node::start)?;
     cluster.ready().await?;
     let node = &cluster.nodes[0];
@@ -83,7 +83,8 @@ async fn members_agree_on_a_nested_put_under_nospace() -> Result<()> {
     let others = [
         (Kind::Real35, None, false),
         (Kind::Real34, None, true),
-        (Kind::Ours, Some(Release::Latest), true),
+        (Kind::Ours, Some(Release::Third), true),
+        (Kind::Ours, Some(Release::Latest), false),
     ];
     for (other, release, is_applied) in others {
         // With this interval, the restart below replays the entry.
@@ -158,7 +159,7 @@ async fn transactions_from_a_stock_member_are_applied_up_to_the_limit() -> Resul
 #[tokio::test]
 async fn a_log_on_which_a_release_exits_can_be_imaged_and_started() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
-    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].release = Some(Release::Third);
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     let node = &mut cluster.nodes[0];
