@@ -4,10 +4,10 @@
 Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT SCENARIO...
 
 PROGRAMS holds the release's etcd-manager and etcd-node, and ETCD holds stock etcd 3.4 and its
-etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock and
+etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock, store and
 production; single-host and v2-backups must follow backups. Each adds its own files to OUTPUT, and
-fails if they exist. Everything runs in private mount, network and PID namespaces under /srv, so the
-files contain no local paths and no process outlives the script.
+fails if they exist. Everything runs in private namespaces under /srv, so the files contain no local
+paths or names, and no process outlives the script.
 """
 
 import json
@@ -15,6 +15,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -67,8 +68,8 @@ def enter(name: str) -> Path:
     return directory
 
 
-def save_control(source: Path, target: Path) -> None:
-    """Copies a control directory without the preallocated space of its log."""
+def save_with_log(source: Path, target: Path) -> None:
+    """Copies a control or member directory without the preallocated space of its log."""
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.tmp"))
     for segment in (target / "wal").glob("*.wal"):
         used = len(segment.read_bytes().rstrip(b"\0"))
@@ -231,7 +232,23 @@ def record_stock(output: Path) -> None:
     run(MANAGER, "recover", "--yes", "--accept-loss=any")
     apply("in-tree", "ask")
     run(MANAGER, "stop", "--agent")
-    save_control(directory / "data/agent/control", output / "control/stock")
+    save_with_log(directory / "data/agent/control", output / "control/stock")
+
+
+def record_store(output: Path) -> None:
+    """Records a member in store format 2, with values that are whole or cut into pieces."""
+    enter("store")
+    node = spawn("/srv/bin/etcd-node", "--name=n1", "--data-dir=data")
+    wait_for("the node serves", lambda: etcdctl("get", "key", "--write-out=json"))
+    for key, count in (("small", 10), ("medium", 200), ("large", 3000), ("deleted", 1000)):
+        etcdctl("put", key, "".join(f"{number:04} " for number in range(count)))
+    etcdctl("del", "deleted")
+    etcdctl("defrag")
+    hashes = etcdctl("endpoint", "hashkv", "--write-out=json")
+    node.terminate()
+    node.wait()
+    save_with_log(Path("data/member"), output / "store/member")
+    (output / "store/hashkv.json").write_text(hashes)
 
 
 def record_single_host(output: Path) -> None:
@@ -244,7 +261,7 @@ def record_single_host(output: Path) -> None:
     run(MANAGER, "stop", "--agent")
     etcd.terminate()
     etcd.wait()
-    save_control(next(directory.glob("**/control")), output / "control/adopted")
+    save_with_log(next(directory.glob("**/control")), output / "control/adopted")
 
     directory = enter("restored")
     shutil.copy(ROOT / "plain/password", "password")
@@ -252,7 +269,7 @@ def record_single_host(output: Path) -> None:
     run(MANAGER, "restore", "--from", "/srv/plain/backups", "--confirm", "copy")
     run(MANAGER, "destroy", "--confirm", "copy")
     run(MANAGER, "stop", "--agent")
-    save_control(directory / "data/agent/control", output / "control/restored")
+    save_with_log(directory / "data/agent/control", output / "control/restored")
 
 
 def address(host: int) -> str:
@@ -462,7 +479,7 @@ def record_three_hosts(output: Path) -> None:
         add_entries()
     for host in hosts.agents:
         hosts.power_off(host)
-    save_control(snapshots.parent, output / "control/three-hosts")
+    save_with_log(snapshots.parent, output / "control/three-hosts")
     shutil.copytree("agent15-records", output / "records", ignore=shutil.ignore_patterns("lock"))
 
 
@@ -495,14 +512,14 @@ def record_split(output: Path) -> None:
     )
     for host in hosts.agents:
         hosts.power_off(host)
-    save_control(Path("agent15/control"), output / "control/split-later")
+    save_with_log(Path("agent15/control"), output / "control/split-later")
     for host in (16, 17):
         hosts.start_agent(host)
     log = next(Path("agent16/control/wal").glob("*.wal"))
     wait_for("the epoch is recorded as used", lambda: b"epoch-used" in log.read_bytes())
     for host in (16, 17):
         hosts.power_off(host)
-    save_control(Path("agent16/control"), output / "control/split-earlier")
+    save_with_log(Path("agent16/control"), output / "control/split-earlier")
 
 
 def on_host(host: int, *command: str) -> tuple[str, ...]:
@@ -515,8 +532,45 @@ def on_host(host: int, *command: str) -> tuple[str, ...]:
     return ("ip", "netns", "exec", f"h{host}", "sh", "-c", f'{mounts}exec "$@"', "sh", *command)
 
 
+def operate(control: Path, target: Path) -> None:
+    """Adds and revokes users, restores, defragments, drains a host and removes it."""
+    run(MANAGER, "user", "add", "app", "--prefix", "/app/")
+    for name, kind in (("viewer", "reader"), ("former", "operator")):
+        run(MANAGER, "pki", "issue", name, "--for", kind)
+    shutil.copytree("pki/people/former", target / "revoked-operator")
+    run(MANAGER, "pki", "revoke", "former", "--yes")
+    files = (("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem"))
+    viewer = (f"--{option}=pki/people/viewer/{file}" for option, file in files)
+    run(MANAGER, "pause", "--agent", address(15), *viewer, expect=range(1, 11))
+    run(MANAGER, "ctl", "put", "key", "value")
+    run(MANAGER, "backup", "create")
+    run(MANAGER, "ctl", "put", "key", "mistake")
+    run(MANAGER, "restore", "--confirm", "prod", "--revision", "2")
+    run(MANAGER, "defrag")
+    spec = Path("cluster.toml")
+    spec.write_text(spec.read_text().replace('name = "n1"\n', 'name = "n1"\nleader = "prefer"\n'))
+    run(MANAGER, "apply")
+    run(MANAGER, "drain", address(17), "--reason", "new disk")
+    # The audit logs are copied before the padding makes them large.
+    for host in (15, 16, 17):
+        shutil.copytree(f"h{host}/var/lib/etcd-manager/agent/audit", target / f"audit/h{host}")
+    shutil.copytree(ROOT / ".config/etcd-manager/audit", target / "audit/workstation")
+    while not any((control / "snap").glob("*.snap")):
+        run(MANAGER, "pause")
+        run(MANAGER, "resume")
+    run(MANAGER, "undrain", address(17))
+    shutil.copytree("h17/etc/etcd-manager/pki/hosts/10.0.34.17", target / "removed-host")
+    run(MANAGER, "member", "remove", "n3", "--yes")
+    wait_for(
+        "host 17 is revoked",
+        lambda: "revoked the certificates of 10.0.34.17" in run(MANAGER, "events"),
+    )
+    run(MANAGER, "backup", "create")
+    wait_for("the rebuild kit is current", lambda: status()["backup"]["rebuild"]["ready"])
+
+
 def record_production(output: Path) -> None:
-    """Creates a cluster with `init` and `join`, revokes a user, restores, and removes a host."""
+    """Records a cluster from `init` and `join`, with authentication and off-host backups."""
     enter("production")
     target = output / "production"
     # `join` creates the user etcd.
@@ -527,7 +581,10 @@ def record_production(output: Path) -> None:
     run("mount", "-t", "overlay", "overlay", "-o", options, "/etc")
     Path("/etc/etcd-manager").mkdir(exist_ok=True)
     hosts = (15, 16, 17)
-    run(MANAGER, "init", "prod", *map(address, hosts))
+    off_host = ROOT / "off-host"
+    off_host.mkdir()
+    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(off_host))
+    run(MANAGER, "init", "prod", *map(address, hosts), "--auth", "--backup-to", str(off_host))
     without_locks = shutil.ignore_patterns("*.lock")
     shutil.copytree("pki", target / "pki-after-init", ignore=without_locks)
     shutil.copy("cluster.toml", target)
@@ -537,30 +594,18 @@ def record_production(output: Path) -> None:
         spawn(*on_host(host, MANAGER, "agent", "--config", "/etc/etcd-manager/agent.toml"))
         wait_for(f"agent {host} runs", lambda: list(Path(f"h{host}").glob("**/agent.sock")))
     run(MANAGER, "apply")
-    for name, kind in (("app", "client"), ("viewer", "reader"), ("former", "operator")):
-        run(MANAGER, "pki", "issue", name, "--for", kind)
-    shutil.copytree("pki/people/former", target / "revoked-operator")
-    run(MANAGER, "pki", "revoke", "former", "--yes")
-    run(MANAGER, "ctl", "put", "key", "value")
-    run(MANAGER, "backup", "create")
-    run(MANAGER, "ctl", "put", "key", "mistake")
-    run(MANAGER, "restore", "--confirm", "prod", "--revision", "2")
-    shutil.copytree("h17/etc/etcd-manager/pki/hosts/10.0.34.17", target / "removed-host")
-    run(MANAGER, "member", "remove", "n3", "--yes")
-    wait_for(
-        "host 17 is revoked",
-        lambda: "revoked the certificates of 10.0.34.17" in run(MANAGER, "events"),
-    )
     control = Path("h15/var/lib/etcd-manager/agent/control")
-    while not any((control / "snap").glob("*.snap")):
-        run(MANAGER, "pause")
-        run(MANAGER, "resume")
+    operate(control, target)
     for host in hosts:
         run(*on_host(host, MANAGER, "agent", "--stop", "--config", "/etc/etcd-manager/agent.toml"))
-    save_control(control, output / "control/production")
+    save_with_log(control, output / "control/production")
     shutil.copytree("pki", target / "pki", ignore=without_locks)
     shutil.copytree("h15/etc/etcd-manager", target / "host", ignore=without_locks)
     shutil.copy(ROOT / ".config/etcd-manager/contexts.toml", target)
+    shutil.copy("offline.key", target)
+    kit = next(off_host.glob("*/rebuild.json.age"))
+    (target / "off-host" / kit.parent.name).mkdir(parents=True)
+    shutil.copy(kit, target / "off-host" / kit.parent.name)
 
 
 SCENARIOS = {
@@ -570,12 +615,14 @@ SCENARIOS = {
     "three-hosts": record_three_hosts,
     "v2-backups": record_v2_backups,
     "stock": record_stock,
+    "store": record_store,
     "production": record_production,
 }
 
 
 def prepare(programs: Path, etcd: Path) -> None:
     """Sets up the private file systems and the network."""
+    socket.sethostname("localhost")
     # Adoption looks for init scripts and units, and must not find those of this machine.
     for directory in ("/srv", "/run", "/etc/init.d", "/etc/systemd"):
         if Path(directory).is_dir():
@@ -608,7 +655,7 @@ def main() -> None:
         sys.exit(__doc__)
     programs, etcd, output = (Path(argument).resolve() for argument in arguments[:3])
     if not is_isolated:
-        unshare = ["unshare", "--mount", "--net", "--pid", "--kill-child", "--mount-proc"]
+        unshare = ["unshare", "--mount", "--net", "--pid", "--uts", "--kill-child", "--mount-proc"]
         command = [*unshare, sys.executable, __file__, "--isolated", *arguments]
         os.execvpe("unshare", command, {"PATH": "/usr/sbin:/sbin:/usr/bin:/bin", "HOME": "/srv"})
     output.mkdir(parents=True, exist_ok=True)

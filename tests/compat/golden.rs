@@ -17,6 +17,7 @@ use wire::raftpb;
 use crate::{added, read_control, without_wording};
 
 /// The golden files of the release with this commit.
+#[derive(Clone, Copy)]
 pub(super) struct Golden(pub(super) &'static str);
 
 impl Golden {
@@ -118,7 +119,7 @@ fn kind_of(entry: &Value) -> String {
         "recovery" => &entry["step"],
         "settled" => &entry["outcome"],
         "trial-ended" => &entry["end"]["end"],
-        "trust" => &entry["change"],
+        "trust" | "drain" => &entry["change"],
         "divergence" => &entry["entry"]["change"],
         _ => return kind.to_owned(),
     };

@@ -3,8 +3,10 @@
 //! other's output.
 #![cfg(test)]
 
+mod a4f8a3e;
 mod e3bad29;
 mod golden;
+mod production;
 mod v5c026af;
 
 use std::{

@@ -1,20 +1,27 @@
 //! A member with large values can return to a released build: after a failed upgrade, and after a
-//! change to store format 2 and back.
+//! change to store format 2 and back. A release's store of format 2 is read completely.
+
+use std::{fs, path::Path};
 
 use anyhow::{Result, ensure};
 use backend::{Format, format_of};
 use disk::RealDisk;
+use serde_json::Value;
 use wire::etcdserverpb::{DefragmentRequest, StatusRequest};
 
 use crate::{
     harness::{
         cluster::{Cluster, Node},
         grow::MemberKind,
+        hosts::copy_dir,
         oracle::Kind,
         release::Release,
+        safety::ensure_safety_eq,
     },
     node::restore,
 };
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/a4f8a3e/store");
 
 async fn fill(node: &Node) -> Result<()> {
     let mut api = node.api()?;
@@ -62,6 +69,28 @@ async fn released_member() -> Result<Cluster> {
     cluster.ready().await?;
     fill(&cluster.nodes[0]).await?;
     Ok(cluster)
+}
+
+#[tokio::test]
+async fn the_golden_store_of_format_2_keeps_its_values_and_its_hash() -> Result<()> {
+    let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
+    let member = cluster.nodes[0].data_dir().join("member");
+    copy_dir(&Path::new(GOLDEN).join("member"), &member)?;
+    assert_eq!(format_of(&RealDisk, &member.join("kv/state.redb")), Some(Format::V2));
+    cluster.nodes[0].start()?;
+    cluster.ready().await?;
+    let mut api = cluster.nodes[0].api()?;
+    for (key, count) in [("small", 10), ("medium", 200), ("large", 3000)] {
+        let expected: String = (0..count).map(|number| format!("{number:04} ")).collect();
+        let found = api.get(key).await?.kvs.pop().unwrap_or_default().value;
+        ensure_safety_eq!(found, expected, "{key}");
+    }
+    // The hash also covers the deleted value.
+    let recorded: Value =
+        serde_json::from_slice(&fs::read(Path::new(GOLDEN).join("hashkv.json"))?)?;
+    ensure_safety_eq!(api.hash_kv(0).await?.0, recorded[0]["HashKV"]["hash"]);
+    ensure!(!member.join("kv/state.redb.damaged-1").exists(), "the store was rebuilt from the log");
+    Ok(())
 }
 
 #[tokio::test]
