@@ -2,7 +2,9 @@
 //! after the same calls.
 
 mod backups;
+mod interfaces;
 mod node_rollback;
+mod round_trip;
 mod store_format;
 
 use std::{collections::BTreeMap, fs, ops::ControlFlow, path::Path, sync::Arc, time::Duration};

@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -68,6 +69,18 @@ impl Hosts {
         };
         let package = format!("{build:?}");
         build.programs()?.iter().try_for_each(|program| self.unpack(&package, program, &dir))
+    }
+
+    /// Checks that a process on a host runs a build's program. Two builds can report the same
+    /// version, so this compares the files.
+    pub(crate) fn check_program(&self, pid: i32, build: Build, name: &str) -> Result<()> {
+        let installed = fs::metadata(self.root.path().join(format!("{build:?}")).join(name))?;
+        let running = fs::metadata(format!("/proc/{pid}/exe"))?;
+        ensure!(
+            (running.dev(), running.ino()) == (installed.dev(), installed.ino()),
+            "process {pid} is not the {name} of {build:?}"
+        );
+        Ok(())
     }
 
     /// Selects the build of the commands that run on the operator's machine.
