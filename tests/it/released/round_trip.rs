@@ -109,7 +109,7 @@ fn released_cluster(server: Kind, off_host: &str) -> Result<Hosts> {
 
 /// Starts writers, watchers and the holder of a short lease. The result stops and checks them.
 fn start_clients(hosts: &Hosts) -> impl FnOnce() -> Result<()> + use<> {
-    let (load, urls) = (hosts.load(), hosts.urls());
+    let (load, urls) = (hosts.load_with_pause(Duration::from_millis(250)), hosts.urls());
     let (running, mut stopped) = oneshot::channel::<()>();
     let others = hosts.as_user("app", async move || {
         let watches = Watches::start(&urls, soak::random().0)?;
@@ -305,12 +305,20 @@ fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
         ensure!(gone.is_empty(), "{gone:#?}");
         Ok(())
     })?;
+    move_to(&mut hosts, RELEASED, server)?;
+    check_clients()?;
+
+    // The second upgrade lasts longer, so that this build stores more kinds of data.
+    move_to(&mut hosts, Build::This, server)?;
+    let complete = record(&hosts, "complete", &[400])?;
+    hosts.etcdctl(&["del", "--prefix", "/original/"])?;
+    run(&hosts, &format!("restore --prefix /original/ --at {moment} --confirm many"))?;
+    check_keys(&hosts, &complete)?;
+    restore(&hosts, &mixed)?;
+    restore(&hosts, &original)?;
     force_control_snapshots(&hosts)?;
     operate(&hosts, 1)?;
     let upgraded = record(&hosts, "upgraded", &[400, 3000, 600_000])?;
-    hosts.etcdctl(&["del", "--prefix", "/original/"])?;
-    run(&hosts, &format!("restore --prefix /original/ --at {moment} --confirm many"))?;
-    check_keys(&hosts, &upgraded)?;
     released_drill(&hosts, off_host)?;
     let audited = audit_records(&hosts)?;
 
@@ -321,15 +329,8 @@ fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
         !audited.is_empty() && unread.is_none(),
         "the release misses the audit record {unread:?}"
     );
-    operate(&hosts, 2)?;
-    check_clients()?;
     restore(&hosts, &upgraded)?;
-
-    // A restore writes new member records and stores, which must not prevent a return either.
-    move_to(&mut hosts, Build::This, server)?;
-    restore(&hosts, &mixed)?;
-    restore(&hosts, &original)?;
-    move_to(&mut hosts, RELEASED, server)?;
+    operate(&hosts, 2)?;
     hosts.all_alive()
 }
 

@@ -39,15 +39,19 @@ impl Hosts {
     /// Starts the writers and the register, which run until they are checked. They try every host
     /// that has an agent.
     pub(crate) fn load(&self) -> Load {
+        // These calls would otherwise dominate the test's CPU use.
+        let quick_ms = if self.production.is_some() { 100 } else { 25 };
+        self.load_with_pause(Duration::from_millis(if soak::is_soak() { 5 } else { quick_ms }))
+    }
+
+    /// Like [`Hosts::load`], with this pause between each client's calls.
+    pub(crate) fn load_with_pause(&self, pause: Duration) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let members = Arc::new(Mutex::new(self.urls()));
         let progress = Arc::new(Mutex::new(None));
         let (requested, at_the_end, reported) = (stop.clone(), members.clone(), progress.clone());
         let urls: Vec<String> =
             self.numbers.iter().chain(self.spare_numbers()).map(|it| self.url(*it)).collect();
-        // These calls would otherwise dominate the test's CPU use.
-        let quick_ms = if self.production.is_some() { 100 } else { 25 };
-        let pause = Duration::from_millis(if soak::is_soak() { 5 } else { quick_ms });
         let thread = self.as_user("app", async move || {
             let writers = Writers::with_pause(&urls, 2, pause)?;
             let register = Register::start(&urls, 2, pause)?;
