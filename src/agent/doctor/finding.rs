@@ -109,6 +109,7 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         Some(command) => format!("{}: `{command}`", advice.text),
         None => advice.text.clone(),
     });
+    let advice = report.connection_remedy().or(advice);
     let next = |fallback: &str| advice.clone().unwrap_or_else(|| fallback.to_owned());
     if report.members.is_empty() || report.removed {
         let text = "the agent that answered manages no cluster";

@@ -36,20 +36,26 @@ impl StatusReport {
         for host in &mut self.hosts {
             host.answers_client = hosts.contains(&host.host);
         }
+        if let Some(remedy) = self.connection_remedy() {
+            self.advice = Some(Advice::manual(format!(
+                "{remedy}. To check the routes, ports and certificates, run `etcd-manager doctor`"
+            )));
+        }
+    }
+
+    /// The next step if hosts are cut off, unless other advice comes first.
+    pub(crate) fn connection_remedy(&self) -> Option<String> {
+        let answering = self.hosts.iter().filter(|it| it.answers_client);
+        let hosts: Vec<&str> = answering.map(|it| it.host.as_str()).collect();
         // Advice that treats a host as lost never has a command, because it needs a decision.
         let has_command = self.advice.as_ref().is_some_and(|it| it.command.is_some());
         if hosts.is_empty() || has_command || self.readdressing {
-            return;
+            return None;
         }
-        let repair = format!(
-            "repair the connection from {} to {}; these hosts are running",
-            self.agent.host,
-            hosts.join(", ")
-        );
-        let first = lookup_remedy(self).unwrap_or(&repair);
-        self.advice = Some(Advice::manual(format!(
-            "{first}. To check the routes, ports and certificates, run `etcd-manager doctor`"
-        )));
+        let cut_off =
+            if self.agents_lack_quorum() { self.agent.host.clone() } else { hosts.join(", ") };
+        let repair = format!("repair the connections between {cut_off} and the other hosts");
+        Some(lookup_remedy(self).map_or(repair, str::to_owned))
     }
 }
 
@@ -60,9 +66,9 @@ pub(super) fn host_problem(report: &StatusReport, host: &HostReport, nodes: &str
     if !host.answers_client {
         format!("agent on {name}{nodes} is unreachable: {reason}")
     } else if report.agents_lack_quorum() {
-        format!("{own} is cut off from {name}{nodes}, which answers this machine: {reason}")
+        format!("{name}{nodes} answers this machine, but {own} is cut off from it: {reason}")
     } else {
-        format!("{name}{nodes} is cut off from {own}, but answers this machine: {reason}")
+        format!("{name}{nodes} answers this machine, but is cut off from {own}: {reason}")
     }
 }
 

@@ -337,6 +337,7 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
         ..0 => report.no_quorum_label().to_owned(),
         _ if report.rebuilding.is_some() => "NOT SERVING".to_owned(),
         _ if is_quota_full(report) => "NO WRITES (space quota full)".to_owned(),
+        0 if report.unknown_voters() > 0 => "may survive no failure".to_owned(),
         0 => "survives no further failure".to_owned(),
         1 => "survives 1 failure".to_owned(),
         more => format!("survives {more} failures"),

@@ -508,9 +508,10 @@ fn hosts_that_answer_or_serve_are_not_treated_as_lost_r21() {
     let text = shown(&report);
     assert!(text.contains("10.0.34.15 is cut off") && !text.contains("--lost"), "{text}");
     report.notes.clear();
-    assert!(shown(&report).contains("10.0.34.16 (n2) is cut off"));
+    assert!(shown(&report).contains("10.0.34.16 (n2) answers this machine, but is cut off"));
 
     let mut report = two_hosts_down();
     report.quorum.tolerance = 0;
+    assert!(shown(&report).contains("may survive"));
     assert!(!reachability::without_control_group(&report).text.contains("--lost"));
 }

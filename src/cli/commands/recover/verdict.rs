@@ -30,6 +30,7 @@ impl Situation<'_> {
         let mut row = |label: &str, items: Vec<String>| text += &row(label, &items);
         if self.in_progress.is_none() {
             row("Survives:", self.survives());
+            row("Declared lost:", self.declared_lost());
             row("Known lost:", self.known_lost());
             row("May be lost:", self.may_be_lost());
         }
@@ -57,6 +58,8 @@ impl Situation<'_> {
     }
 
     fn headline(&self) -> String {
+        let outlook =
+            if self.plan.recovers() { "can be recovered" } else { "cannot be recovered yet" };
         let state = match (self.in_progress, self.plan.verdict.as_str()) {
             (Some(id), _) => format!("is being recovered (recovery {id})"),
             (_, "serves") if self.successor.is_some() => {
@@ -64,8 +67,11 @@ impl Situation<'_> {
             }
             (_, "serves") => "has a quorum, and needs no recovery".to_owned(),
             (_, "restart") => "is down, but enough data may be intact to restart it".to_owned(),
-            _ if self.plan.recovers() => "has lost its quorum, and can be recovered".to_owned(),
-            _ => "has lost its quorum, and cannot be recovered yet".to_owned(),
+            // R21: only the operator knows that this majority does not serve.
+            _ if self.declared_lost().len() * 2 > self.plan.voters.len() => format!(
+                "may still be serving on hosts that cannot be reached from here.\nIf they are off, it has lost its quorum, and {outlook}"
+            ),
+            _ => format!("has lost its quorum, and {outlook}"),
         };
         format!("Cluster {} {state}.", self.cluster)
     }
@@ -94,17 +100,15 @@ impl Situation<'_> {
         [nodes].into_iter().chain(writes).collect()
     }
 
+    fn declared_lost(&self) -> Vec<String> {
+        let off = self.plan.voters.iter().filter(|voter| self.is_off(voter));
+        off.map(|voter| format!("{}, with its host.", node_and_host(voter))).collect()
+    }
+
     fn known_lost(&self) -> Vec<String> {
-        let voters = self.plan.voters.iter();
-        let mut items: Vec<String> = voters
-            .filter_map(|voter| match voter.class.as_str() {
-                _ if self.is_off(voter) => {
-                    Some(format!("{}, with its host.", node_and_host(voter)))
-                }
-                "LOST" => Some(format!("The data of {}: {}.", node_and_host(voter), voter.reason)),
-                _ => None,
-            })
-            .collect();
+        let lost = self.plan.voters.iter().filter(|it| it.class == "LOST" && !self.is_off(it));
+        let mut items: Vec<String> =
+            lost.map(|it| format!("The data of {}: {}.", node_and_host(it), it.reason)).collect();
         match self.plan.known_lost() {
             Some((first, last)) => items.push(format!(
                 "Revisions {first} to {last}, unless the end of the surviving log holds them."
@@ -218,8 +222,8 @@ mod tests {
         let parts = [
             "Survives:      The data of n3 on h3",
             "up to revision 60",
-            "Known lost:    n1 on h1",
-            "The data of n2 on h2",
+            "Declared lost: n1 on h1",
+            "Known lost:    The data of n2 on h2",
             "Revisions 61 to 70",
             "May be lost:",
             "at most 100",
@@ -229,6 +233,16 @@ mod tests {
         let positions = parts.map(|part| text.find(part));
         assert!(positions[0].is_some() && positions.is_sorted(), "{positions:?}: {text}");
         assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
+    }
+
+    #[test]
+    fn a_majority_that_is_only_declared_lost_may_be_serving_r21() {
+        let (plan, all) = (&plan(&json!({})), ["h1".to_owned(), "h2".to_owned()]);
+        for (hosts, may_serve) in [(&all[..1], false), (&all[..], true)] {
+            let situation =
+                Situation { cluster: "prod", plan, hosts, successor: None, in_progress: None };
+            assert_eq!(situation.headline().contains("may still be serving"), may_serve);
+        }
     }
 
     #[test]
