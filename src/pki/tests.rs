@@ -336,10 +336,8 @@ fn managed_mode_validates_each_file() {
 
 /// If root copies the files without chown, a node keeps its old certificates and cannot restart.
 #[test]
-fn files_unreadable_by_the_node_user_are_reported() {
-    if !nix::unistd::Uid::effective().is_root() {
-        return;
-    }
+fn as_root_files_unreadable_by_the_node_user_are_reported() {
+    oracle::require_root().unwrap();
     let fixture = Fixture::filled();
     fs::set_permissions(fixture.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let mut spec = fixture.spec("");

@@ -199,10 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn ownership_changes_for_the_nodes_files_only() {
-        if !nix::unistd::Uid::effective().is_root() {
-            return; // Only root gives files away.
-        }
+    fn as_root_ownership_changes_for_the_nodes_files_only() {
+        oracle::require_root().unwrap();
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         let owner = |path: &str| fs::symlink_metadata(at(path)).unwrap().uid();

@@ -23,3 +23,15 @@ impl Unavailable {
         }
     }
 }
+
+/// Skips the test unless it runs as root. The name of a unit test that calls this starts with `as_root_`, which leaves it
+/// out of the quick tests.
+///
+/// # Errors
+/// For any other user.
+pub fn require_root() -> Result<(), Unavailable> {
+    if nix::unistd::Uid::effective().is_root() {
+        return Ok(());
+    }
+    Err(Unavailable::report("the test needs root, for namespaces, mounts or other users"))
+}

@@ -69,7 +69,7 @@ pub(crate) fn check_access<E: Debug + PartialEq>(
     Ok(())
 }
 
-/// Records a safety violation in `target/broken/TEST`, and returns the error to fail with.
+/// Records a safety violation below `target/broken`, and returns the error to fail with.
 pub(crate) fn broken(what: &str) -> anyhow::Error {
     let error = anyhow!("safety violation: {what}");
     match write_down(what) {

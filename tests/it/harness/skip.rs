@@ -1,7 +1,6 @@
 //! Errors that skip a test outside CI, because this machine lacks something that the test needs.
 
 use anyhow::Result;
-use nix::unistd::Uid;
 use oracle::Unavailable;
 
 /// The error to return when a tool or kernel feature is missing.
@@ -11,8 +10,5 @@ pub(crate) fn unavailable(reason: impl AsRef<str>) -> anyhow::Error {
 
 /// Skips the test unless it runs as root.
 pub(crate) fn unless_root() -> Result<()> {
-    if Uid::effective().is_root() {
-        return Ok(());
-    }
-    Err(unavailable("the test needs root, for namespaces, mounts or other users"))
+    Ok(oracle::require_root()?)
 }

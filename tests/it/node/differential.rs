@@ -91,6 +91,8 @@ fn repeat(version: &str, stock: Kind, tests: &[&str]) -> Result<()> {
         let output = Command::new(std::env::current_exe()?)
             .args(["--exact", test])
             .env(reference::VARIABLE, version)
+            // The skip of one test would hide the failures of the others.
+            .env_remove("SKIP_REASON_FILE")
             .output()?;
         let printed = String::from_utf8_lossy(&output.stdout);
         // A name that matches no test also exits with 0.

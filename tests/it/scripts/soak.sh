@@ -3,7 +3,7 @@
 set -euo pipefail
 repo=$1
 cd "$2"
-unset CARGO_TARGET_DIR "${!GIT_@}"
+unset CARGO_TARGET_DIR PROGRAMS_DIR "${!GIT_@}"
 export PATH=$PWD/bin:$PATH JOBS=1 GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1
 mkdir -p bin scripts/lib
 cp "$repo/scripts/soak" scripts/
@@ -58,6 +58,7 @@ for arguments in --minutes{,' 0',' 1.5'} --shard{,' 1',' 0/2',' 3/2',' 1/2/3'} -
     soak 2 $arguments
 done
 JOBS=x soak 2
+PROGRAMS_DIR=bin soak 2
 same "$(find . -name clock)" ''
 
 # The longest scenarios exist, and are selected only by name.

@@ -183,12 +183,9 @@ fn a_log_that_ends_before_the_mark_is_stale_r17() {
     assert!(!is_stale(&host.disk, &host.dir("other"), &log(4)), "no record is named there");
 }
 
-/// Needs root, and passes trivially without it.
 #[test]
-fn a_record_and_its_marker_belong_to_the_nodes_user_who_can_reach_them() {
-    if !nix::unistd::Uid::effective().is_root() {
-        return;
-    }
+fn as_root_a_record_and_its_marker_belong_to_the_nodes_user_who_can_reach_them() {
+    oracle::require_root().unwrap();
     let host = Host::new();
     // The agent of a multi-host cluster writes its own high-water mark before any record.
     let mark = control::ControlMark::of(1, 1, 1);
