@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use host::problem::ProblemCode;
 use tokio::time::{Duration, timeout};
 
 use crate::{admission::Operation, cluster::AgentContext};
@@ -38,6 +39,8 @@ impl From<Option<String>> for Round {
 pub(crate) trait Periodic: Send + 'static {
     /// The name in warnings and metrics.
     const NAME: &'static str;
+    /// The code of its warnings.
+    const PROBLEM: ProblemCode = ProblemCode::TaskFailing;
     /// The longest pause between rounds. Short ones are trimmed, so that tasks wake together.
     const PERIOD: Duration;
     /// The pause after a failed round.
@@ -80,11 +83,13 @@ pub(crate) async fn drive<T: Periodic>(mut task: T, cluster: Arc<AgentContext>) 
         match round {
             Round::Skipped => {}
             Round::Done => {
-                board.set_warning(T::NAME, None);
+                board.set_problem(T::NAME, None);
                 board.set_failing(T::NAME, false);
             }
             Round::Reported { is_failing } => board.set_failing(T::NAME, is_failing),
-            Round::Warning(text) | Round::Failed(text) => board.set_warning(T::NAME, Some(text)),
+            Round::Warning(text) | Round::Failed(text) => {
+                board.set_warning(T::NAME, T::PROBLEM, Some(text));
+            }
         }
     }
 }

@@ -35,6 +35,7 @@ use std::{
 
 use backup::{Backup, BackupId, Keyring, RetentionVerdict, Verified};
 use control::{BackupEntry, BackupRecord, ControlError, Entry};
+use host::problem::ProblemCode;
 use spec::{BackupSpec, Retention};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -248,7 +249,11 @@ impl Schedule {
         self.has_other_keys = matches!(fetched, Ok(copy::Fetched::SkippedPlain))
             || last.is_some_and(|it| it.recipients != dirs.keyring.recipients());
         faults.extend(dirs.keyring.missing_key(&kept));
-        dirs.cluster.tasks.set_warning(Self::NAME, (!faults.is_empty()).then(|| faults.join("; ")));
+        dirs.cluster.tasks.set_warning(
+            Self::NAME,
+            Self::PROBLEM,
+            (!faults.is_empty()).then(|| faults.join("; ")),
+        );
     }
 
     /// The last backup, if it is not verified yet. A failed verification is retried after
@@ -267,6 +272,7 @@ impl Schedule {
 
 impl Periodic for Schedule {
     const NAME: &'static str = "backups";
+    const PROBLEM: ProblemCode = ProblemCode::BackupTaskFailing;
     const PERIOD: Duration = POLL_INTERVAL;
     const RETRY: Duration = RETRY_MIN;
     const LIMIT: Duration = BULK_LIMIT;

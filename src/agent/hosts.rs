@@ -87,11 +87,13 @@ pub(crate) async fn observe_here(
         facts.backup_key_error.clone_from(&cluster.backups.key_error.lock());
     }
     facts.comparison.clone_from(&cluster.comparison.report.lock());
+    facts.warnings.extend(cluster.panic_warning.lock().clone());
+    facts.problems = facts.warnings_as_problems();
     for (name, task) in cluster.tasks.all() {
         facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));
-        facts.warnings.extend(task.warning);
+        facts.warnings.extend(task.warning());
+        facts.problems.extend(task.problem);
     }
-    facts.warnings.extend(cluster.panic_warning.lock().clone());
     facts
 }
 
@@ -413,6 +415,7 @@ mod tests {
             issuer_warning: None,
             credentials: plan::HostCredentials::default(),
             warnings: Vec::new(),
+            problems: Vec::new(),
             stalled_tasks: Vec::new(),
             certificate: None,
             comparison: None,

@@ -21,6 +21,7 @@ mod member_client;
 mod membership;
 mod observe;
 mod probe;
+pub mod problem;
 mod recovery;
 #[cfg(feature = "simulation")]
 pub mod simulation;

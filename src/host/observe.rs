@@ -355,6 +355,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         issuer_warning: None,
         credentials: plan::HostCredentials::default(),
         warnings: Vec::new(),
+        problems: Vec::new(),
         stalled_tasks: Vec::new(),
         certificate: None,
         comparison: None,

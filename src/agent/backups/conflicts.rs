@@ -9,6 +9,7 @@ use std::{
 };
 
 use backup::{BackupId, Catalog, Conflict, Manifest, Replaced, Scratch, Store};
+use host::problem::ProblemCode;
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
 
@@ -43,6 +44,7 @@ pub(crate) struct Conflicts {
 
 impl Periodic for Conflicts {
     const NAME: &'static str = "delta conflicts";
+    const PROBLEM: ProblemCode = ProblemCode::BackupTaskFailing;
     const PERIOD: Duration = Duration::from_secs(2);
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);

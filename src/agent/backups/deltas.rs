@@ -19,6 +19,7 @@ mod watcher;
 use std::{sync::Arc, time::Duration};
 
 use backup::{BackupId, Recording};
+use host::problem::ProblemCode;
 use tokio::time::{Instant, sleep};
 
 use self::{
@@ -67,6 +68,7 @@ pub(crate) struct RecorderCheck;
 
 impl Periodic for RecorderCheck {
     const NAME: &'static str = "deltas";
+    const PROBLEM: ProblemCode = ProblemCode::BackupTaskFailing;
     const PERIOD: Duration = RETRY;
 
     async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {

@@ -15,6 +15,7 @@ use std::{
 use backup::{KIT_VERSION, Keyring, RebuildKit, Store};
 use control::ControlState;
 use host::KitReport;
+use host::problem::ProblemCode;
 use sha2::{Digest, Sha256};
 use spec::{BackupSpec, ClusterSpec, StoreUrl};
 use tokio::time::{Instant, sleep, timeout};
@@ -61,6 +62,7 @@ pub(crate) struct Kits(BTreeMap<Destination, AbortOnDropHandle<()>>);
 
 impl Periodic for Kits {
     const NAME: &'static str = "rebuild kit";
+    const PROBLEM: ProblemCode = ProblemCode::BackupTaskFailing;
     const PERIOD: Duration = POLL_INTERVAL;
     const ADMISSION: Option<Operation> = Some(Operation::Upload);
 
@@ -85,7 +87,7 @@ impl Periodic for Kits {
         let state = cluster.control.state();
         let exposed =
             state.trust.ca.iter().flat_map(|ca| &ca.recipients).find(|it| own.contains(it));
-        cluster.tasks.set_warning(Self::NAME, exposed.map(|key| format!(
+        cluster.tasks.set_warning(Self::NAME, Self::PROBLEM, exposed.map(|key| format!(
             "this host can decrypt the stored CA, because its backup key file has the offline key {key}. Remove that key from the file"
         )));
         let is_failing = cluster.backups.kits.lock().values().any(|it| it.failure.is_some());

@@ -10,6 +10,7 @@ use std::{
 
 use backup::{BackupId, Catalog, DeltaId, FileId, ListedLocation, Refill, Refilled, Store};
 use control::Entry;
+use host::problem::ProblemCode;
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
 
@@ -61,6 +62,7 @@ pub(crate) struct Repair(BTreeMap<PathBuf, Directory>);
 
 impl Periodic for Repair {
     const NAME: &'static str = "backup repair";
+    const PROBLEM: ProblemCode = ProblemCode::BackupTaskFailing;
     const PERIOD: Duration = POLL_INTERVAL;
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use backup::{BackupId, ListedLocation, Step, Uploaded, Uploader};
 use bucket::{Bucket, Credentials};
 use host::UploadReport;
+use host::problem::ProblemCode;
 use sha2::{Digest, Sha256};
 use spec::{BackupSpec, StoreUrl};
 use tokio::{
@@ -53,6 +54,7 @@ pub(crate) struct Uploads(BTreeMap<StoreUrl, AbortOnDropHandle<()>>);
 
 impl Periodic for Uploads {
     const NAME: &'static str = "uploads";
+    const PROBLEM: ProblemCode = ProblemCode::BackupTaskFailing;
     const PERIOD: Duration = POLL_INTERVAL;
 
     async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {

@@ -54,7 +54,11 @@ pub(crate) async fn answer(
         revoke(cluster, &requester, &call).await?;
     }
     let state = cluster.control.state();
-    cluster.tasks.set_warning(renewal::Renewal::NAME, renewal::check_now(cluster).await);
+    cluster.tasks.set_warning(
+        renewal::Renewal::NAME,
+        renewal::Renewal::PROBLEM,
+        renewal::check_now(cluster).await,
+    );
     let own = issuer::installed(dir).map_err(refused)?;
     let is_issuer_in_use = own.as_ref().is_some_and(|own| {
         // `agent.pem` is issued last.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use host::problem::{Problem, ProblemCode};
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
@@ -14,14 +15,18 @@ pub(crate) struct TaskState {
     /// When the task must report again.
     due: Option<Instant>,
     /// The problem that its last round found.
-    pub(crate) warning: Option<String>,
+    pub(crate) problem: Option<Problem>,
     /// Whether it has reported a problem elsewhere.
     has_reported: bool,
 }
 
 impl TaskState {
     pub(crate) const fn is_failing(&self) -> bool {
-        self.has_reported || self.warning.is_some()
+        self.has_reported || self.problem.is_some()
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.problem.as_ref().map(Problem::to_string)
     }
 
     /// Whether the task has missed its deadline, because it hangs or has exited.
@@ -43,12 +48,17 @@ impl TaskBoard {
         *due = (*due).max(Some(Instant::now() + within));
     }
 
-    /// Replaces the task's warning, and logs it if it is new.
-    pub(crate) fn set_warning(&self, task: &'static str, warning: Option<String>) {
-        if let Some(new) = warning.as_ref().filter(|_| self.get(task).warning != warning) {
+    /// Replaces the task's problem, and logs it if it is new.
+    pub(crate) fn set_problem(&self, task: &'static str, problem: Option<Problem>) {
+        if let Some(new) = problem.as_ref().filter(|_| self.get(task).problem != problem) {
             tracing::warn!("{task}: {new}");
         }
-        self.0.lock().entry(task).or_default().warning = warning;
+        self.0.lock().entry(task).or_default().problem = problem;
+    }
+
+    /// Like [`TaskBoard::set_problem`], for a problem of this host. `status` adds the host's name.
+    pub(crate) fn set_warning(&self, task: &'static str, code: ProblemCode, text: Option<String>) {
+        self.set_problem(task, text.map(|text| Problem::of_own_host(code, text)));
     }
 
     pub(crate) fn set_failing(&self, task: &'static str, is_failing: bool) {

@@ -107,7 +107,7 @@ impl Periodic for SpaceTask {
             return Round::Skipped;
         }
         if let Some(new) =
-            warning.clone().filter(|_| warning != cluster.tasks.get(Self::NAME).warning)
+            warning.clone().filter(|_| warning != cluster.tasks.get(Self::NAME).warning())
         {
             work::note(cluster, None, new).await;
         }
@@ -118,7 +118,7 @@ impl Periodic for SpaceTask {
 impl SpaceTask {
     /// Runs one round of space maintenance. Returns the reason if it is blocked.
     async fn round(&mut self, cluster: &Arc<AgentContext>, spec: &ClusterSpec) -> Option<String> {
-        let before = || cluster.tasks.get(Self::NAME).warning;
+        let before = || cluster.tasks.get(Self::NAME).warning();
         let Ok(_guard) = cluster.space.lock.try_lock() else { return before() };
         let members = members::poll(cluster, spec, &self.connections).await;
         let (progress, term) = (ProgressSender::to_log(), cluster.leader_term());

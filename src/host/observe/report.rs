@@ -9,6 +9,7 @@ use supervise::{NodeState, Phase, discover, process::ProcessId};
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
     probe::{Probe, measures::Measures},
+    problem::{Problem, ProblemCode},
 };
 
 /// The value of [`MemberReport::program`] for `etcd-node`.
@@ -53,6 +54,9 @@ pub struct HostFacts {
     #[serde(default)]
     #[serde(rename = "trouble")]
     pub warnings: Vec<String>,
+    /// The same warnings with their codes. Older agents send none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
     /// The agent's background tasks that have missed their deadlines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stalled_tasks: Vec<String>,
@@ -67,6 +71,13 @@ pub struct HostFacts {
     /// The comparison of the members' data; only the leader agent has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<ComparisonReport>,
+}
+
+impl HostFacts {
+    #[must_use]
+    pub fn warnings_as_problems(&self) -> Vec<Problem> {
+        self.warnings.iter().map(|it| Problem::of_own_host(ProblemCode::HostWarning, it)).collect()
+    }
 }
 
 /// The leader agent's latest comparison of the members' data.

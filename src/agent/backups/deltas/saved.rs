@@ -5,6 +5,7 @@ use std::{io, marker::PhantomData};
 
 use backup::BackupId;
 use base::Epoch;
+use host::problem::ProblemCode;
 use lineage::Access;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -50,6 +51,10 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Send + Sync + 'static> Saved<
         let written =
             tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(io::Error::other(it)));
         let warning = |error| format!("cannot write {} in the state directory: {error}", self.0);
-        cluster.tasks.set_warning("deltas", written.err().map(warning));
+        cluster.tasks.set_warning(
+            "deltas",
+            ProblemCode::BackupTaskFailing,
+            written.err().map(warning),
+        );
     }
 }

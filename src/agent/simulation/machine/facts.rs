@@ -72,6 +72,7 @@ impl FakeMachine {
             without_key_space: Vec::new(),
             identities: [].into(),
             warnings: Vec::new(),
+            problems: Vec::new(),
             stalled_tasks: Vec::new(),
             certificate: None,
             issuer_warning: None,

@@ -1,0 +1,158 @@
+//! The table of problem codes. docs/reference/problems.md describes each one.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// From least to most serious.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// A difference from the spec, or work in progress.
+    Note,
+    /// The cluster serves, but needs attention.
+    Warning,
+    /// Clients, data or changes are affected now.
+    Critical,
+}
+
+/// The part of the cluster that a problem affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Area {
+    /// The headline of each view states these problems.
+    Quorum,
+    Agents,
+    Members,
+    Network,
+    Cluster,
+    Disks,
+    Certificates,
+    Backups,
+}
+
+macro_rules! codes {
+    ($($variant:ident = $name:literal, $severity:ident, $area:ident;)*) => {
+        /// The stable name of a kind of problem.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(from = "String", into = "String")]
+        pub enum ProblemCode {
+            $($variant,)*
+            /// A code that only a newer agent knows.
+            Other(String),
+        }
+
+        impl ProblemCode {
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            fn row(&self) -> (&str, Severity, Area) {
+                match self {
+                    $(Self::$variant => ($name, Severity::$severity, Area::$area),)*
+                    Self::Other(name) => (name, Severity::Warning, Area::Cluster),
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    NoQuorum = "no-quorum", Critical, Quorum;
+    QuorumUnknown = "quorum-unknown", Critical, Quorum;
+    NoRedundancy = "no-redundancy", Warning, Quorum;
+    AgentsLackQuorum = "agents-lack-quorum", Critical, Agents;
+    AgentUnreachable = "agent-unreachable", Warning, Agents;
+    HostCutOff = "host-cut-off", Warning, Agents;
+    MemberUnhealthy = "member-unhealthy", Warning, Members;
+    MemberCutOff = "member-cut-off", Warning, Members;
+    MemberHung = "member-hung", Warning, Members;
+    MemberCrashing = "member-crashing", Warning, Members;
+    ReadOnlyDisk = "read-only-disk", Warning, Members;
+    CertificateRejected = "certificate-rejected", Warning, Members;
+    LinkDown = "link-down", Warning, Network;
+    LinkUnstable = "link-unstable", Warning, Network;
+    ClusterReplaced = "cluster-replaced", Critical, Cluster;
+    ReplacedClusterRuns = "replaced-cluster-runs", Critical, Cluster;
+    CorruptAlarm = "corrupt-alarm", Critical, Cluster;
+    DataDisputed = "data-disputed", Critical, Cluster;
+    MemberDivergent = "member-divergent", Warning, Cluster;
+    ComparisonFailing = "comparison-failing", Warning, Cluster;
+    MemberRestarted = "member-restarted", Warning, Cluster;
+    MemberError = "member-error", Warning, Cluster;
+    MemberUnmanaged = "member-unmanaged", Warning, Cluster;
+    MemberAdopted = "member-adopted", Warning, Cluster;
+    UnsoundVersion = "unsound-version", Warning, Cluster;
+    PossibleDataLoss = "possible-data-loss", Warning, Cluster;
+    AutoRecoveryUnavailable = "auto-recovery-unavailable", Warning, Cluster;
+    AuthenticationOff = "authentication-off", Warning, Cluster;
+    ClientsConfined = "clients-confined", Warning, Cluster;
+    Plaintext = "plaintext", Warning, Cluster;
+    TlsTransition = "tls-transition", Warning, Cluster;
+    UrlChangeUnfinished = "url-change-unfinished", Warning, Cluster;
+    DrainOverdue = "drain-overdue", Warning, Cluster;
+    TaskFailing = "task-failing", Warning, Cluster;
+    TaskStalled = "task-stalled", Warning, Cluster;
+    HostWarning = "host-warning", Warning, Cluster;
+    QuotaFull = "quota-full", Critical, Cluster;
+    QuotaNearlyFull = "quota-nearly-full", Warning, Cluster;
+    NoCompaction = "no-compaction", Warning, Cluster;
+    Unclassified = "unclassified", Warning, Cluster;
+    LowDiskSpace = "low-disk-space", Warning, Disks;
+    SlowDisk = "slow-disk", Warning, Disks;
+    CertificateWarning = "certificate-warning", Warning, Certificates;
+    ClientCertificateExpiring = "client-certificate-expiring", Warning, Certificates;
+    CertificatesOutdated = "certificates-outdated", Warning, Certificates;
+    BackupFailed = "backup-failed", Warning, Backups;
+    BackupOverdue = "backup-overdue", Warning, Backups;
+    BackupUnverified = "backup-unverified", Warning, Backups;
+    BackupDamaged = "backup-damaged", Warning, Backups;
+    BackupTaskFailing = "backup-task-failing", Warning, Backups;
+    UploadFailing = "upload-failing", Warning, Backups;
+    RebuildNotReady = "rebuild-not-ready", Warning, Backups;
+    ClockSkew = "clock-skew", Note, Cluster;
+    SpecUnreadable = "spec-unreadable", Note, Cluster;
+    ChangePending = "change-pending", Note, Cluster;
+    ChangeWaiting = "change-waiting", Note, Cluster;
+    ChangeBlocked = "change-blocked", Note, Cluster;
+    ChangeRefused = "change-refused", Note, Cluster;
+    Drift = "drift", Note, Cluster;
+    AwaitsRestore = "awaits-restore", Note, Cluster;
+    RecoveryNeeded = "recovery-needed", Note, Cluster;
+    RecoveryRunning = "recovery-running", Note, Cluster;
+    AgentBehind = "agent-behind", Note, Cluster;
+    HostLeaving = "host-leaving", Note, Cluster;
+    HostRemoved = "host-removed", Note, Cluster;
+}
+
+impl ProblemCode {
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.row().0
+    }
+
+    #[must_use]
+    pub fn severity(&self) -> Severity {
+        self.row().1
+    }
+
+    #[must_use]
+    pub fn area(&self) -> Area {
+        self.row().2
+    }
+}
+
+impl From<String> for ProblemCode {
+    fn from(name: String) -> Self {
+        Self::ALL.iter().find(|code| code.as_str() == name).cloned().unwrap_or(Self::Other(name))
+    }
+}
+
+impl From<ProblemCode> for String {
+    fn from(code: ProblemCode) -> Self {
+        code.as_str().to_owned()
+    }
+}
+
+impl fmt::Display for ProblemCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}

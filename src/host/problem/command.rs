@@ -1,0 +1,128 @@
+//! The commands that a remedy can name.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A command of `etcd-manager`. It travels as its arguments, so that an older client can print a newer
+/// command, and always arrives as [`AdvisedCommand::Received`].
+#[derive(Debug, Clone, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<String>", into = "Vec<String>")]
+pub enum AdvisedCommand {
+    /// Without an endpoint, the members are stopped.
+    Adopt {
+        endpoint: Option<String>,
+    },
+    Apply {
+        file: Option<String>,
+    },
+    AddUser {
+        user: String,
+    },
+    CreateBackup,
+    ListBackups,
+    VerifyBackup,
+    Defragment {
+        compact: bool,
+    },
+    Doctor,
+    FollowEvents,
+    Logs {
+        node: String,
+    },
+    MoveMember {
+        node: String,
+    },
+    ReplaceMember {
+        node: String,
+        now: bool,
+    },
+    Recover {
+        lost: Vec<String>,
+    },
+    RecoverControlGroup,
+    Restart {
+        node: String,
+    },
+    Restore {
+        snapshot: Option<String>,
+    },
+    Resume,
+    /// No names mean all nodes.
+    Start {
+        nodes: Vec<String>,
+    },
+    Status {
+        agent: String,
+    },
+    /// The host is empty for an embedded agent.
+    Undrain {
+        host: String,
+    },
+    Received(Vec<String>),
+}
+
+impl AdvisedCommand {
+    #[must_use]
+    pub fn arguments(&self) -> Vec<String> {
+        let words: &[&str] = match self {
+            Self::Adopt { endpoint: Some(url) } => &["adopt", "cluster.toml", "--endpoints", url],
+            Self::Adopt { endpoint: None } => &["adopt", "cluster.toml", "--stopped"],
+            Self::Apply { file: Some(file) } => &["apply", file],
+            Self::Apply { file: None } => &["apply"],
+            Self::AddUser { user } => &["user", "add", user],
+            Self::CreateBackup => &["backup", "create"],
+            Self::ListBackups => &["backup", "list"],
+            Self::VerifyBackup => &["backup", "verify"],
+            Self::Defragment { compact: true } => &["defrag", "--compact"],
+            Self::Defragment { compact: false } => &["defrag"],
+            Self::Doctor => &["doctor"],
+            Self::FollowEvents => &["events", "--since", "5m", "--follow"],
+            Self::Logs { node } => &["logs", node],
+            Self::MoveMember { node } => {
+                &["member", "move", node, "--host", "NEW-HOST", "--ssh", "root"]
+            }
+            Self::ReplaceMember { node, now: true } => &["member", "replace", node, "--now"],
+            Self::ReplaceMember { node, now: false } => &["member", "replace", node],
+            Self::Recover { lost } if lost.is_empty() => &["recover"],
+            Self::Recover { lost } => &["recover", "--lost", &lost.join(",")],
+            Self::RecoverControlGroup => &["control", "recover"],
+            Self::Restart { node } => &["restart", node],
+            Self::Restore { snapshot: Some(path) } => &["restore", "--from-snapshot", path],
+            Self::Restore { snapshot: None } => &["restore"],
+            Self::Resume => &["resume"],
+            Self::Start { nodes } => return [&["start".to_owned()], nodes.as_slice()].concat(),
+            Self::Status { agent } => &["status", "--agent", agent],
+            Self::Undrain { host } if host.is_empty() => &["undrain"],
+            Self::Undrain { host } => &["undrain", host],
+            Self::Received(arguments) => return arguments.clone(),
+        };
+        words.iter().map(|&word| word.to_owned()).collect()
+    }
+}
+
+impl PartialEq for AdvisedCommand {
+    fn eq(&self, other: &Self) -> bool {
+        self.arguments() == other.arguments()
+    }
+}
+
+impl From<Vec<String>> for AdvisedCommand {
+    fn from(arguments: Vec<String>) -> Self {
+        Self::Received(arguments)
+    }
+}
+
+impl From<AdvisedCommand> for Vec<String> {
+    fn from(command: AdvisedCommand) -> Self {
+        command.arguments()
+    }
+}
+
+/// The command line, quoted for a shell.
+impl fmt::Display for AdvisedCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("etcd-manager")?;
+        self.arguments().iter().try_for_each(|it| write!(f, " {}", base::shell::word(it)))
+    }
+}
