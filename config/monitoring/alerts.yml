@@ -50,6 +50,21 @@ groups:
           summary: "The members of cluster {{ $labels.cluster }} hold different data."
           runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcddatadiffers
 
+      - alert: EtcdTwoClusters
+        expr: max by (cluster) (etcd_manager_problems{code=~"cluster-replaced|replaced-cluster-runs"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} was rebuilt, but its old hosts have run since."
+          runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdtwoclusters
+
+      - alert: EtcdLinkFailing
+        expr: max by (cluster) (etcd_manager_problems{code=~"link-down|link-unstable"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A link between members of cluster {{ $labels.cluster }} is down or unstable."
+          runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdlinkfailing
+
       - alert: EtcdFrequentElections
         expr: max by (cluster) (increase(etcd_server_leader_changes_seen_total{job="etcd"}[15m])) > 4
         for: 5m
@@ -222,10 +237,13 @@ groups:
           summary: "Prometheus does not scrape {{ if $labels.node }}member {{ $labels.node }} of cluster {{ $labels.cluster }}{{ else }}any agent{{ end }}."
           runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdmetricsmissing
 
-      # Covers the warnings that have no rule of their own.
+      # Covers the warnings that have no rule of their own. Older agents report no codes.
       - alert: EtcdStatusWarning
         expr: |
-          max by (cluster) (etcd_manager_warnings) > 0
+          (
+            max by (cluster, code) (etcd_manager_problems{severity!="note"}) > 0
+            or on (cluster) max by (cluster) (etcd_manager_warnings) > 0
+          )
           unless on (cluster) ALERTS{alertname=~"Etcd.+", alertname!="EtcdStatusWarning", alertstate="firing"}
         for: 15m
         labels: { severity: info }

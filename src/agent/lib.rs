@@ -77,7 +77,7 @@ pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
 pub use status::rebuild::RebuildReport;
 pub use status::{
-    Advice, DrainReport, HOST_IS_LEAVING, StatusReport,
+    Advice, DrainReport, StatusReport,
     client_certificates::ClientCertificateReport,
     layout,
     table::{StatusView, status_table},

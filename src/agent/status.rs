@@ -7,15 +7,20 @@ pub(crate) mod backups;
 pub(crate) mod client_certificates;
 mod comparison;
 mod drain;
+mod evaluate;
+mod facts;
 pub(crate) mod gather;
-mod gather_backups;
 pub mod layout;
+mod legacy;
 mod manual_restore;
+mod members;
+mod notes;
 pub(crate) mod problems;
 mod reachability;
 pub(crate) mod rebuild;
 mod recovery;
 mod restorable;
+mod situation;
 mod space;
 pub(crate) mod table;
 mod unmanaged;
@@ -25,14 +30,14 @@ mod zones;
 #[cfg(test)]
 mod tests;
 
-use host::{CertificateReport, ComparisonReport, MemberReport};
+use host::{
+    CertificateReport, ComparisonReport, MemberReport,
+    problem::{Problem, Remedy},
+};
 use serde::{Deserialize, Serialize};
 
 /// The schema version. It changes only when a field is removed or changes its meaning.
 pub(crate) const STATUS_SCHEMA: u32 = 1;
-/// Ends the note about a removed host whose agent still votes.
-pub const HOST_IS_LEAVING: &str =
-    "has not left the control group yet; keep all other hosts running until it has";
 
 /// The status document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -114,6 +119,12 @@ pub struct StatusReport {
     /// The newest recorded certificate of each user and application.
     #[serde(default)]
     pub client_certificates: Vec<client_certificates::ClientCertificateReport>,
+    /// Older agents send no list, so read it through [`StatusReport::problems`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
+    /// The step with which `status` ends. Older agents send only `advice`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Remedy>,
     /// Differences from the spec, and obstacles to convergence.
     pub notes: Vec<String>,
     /// Problems that need attention before they cause an outage.
@@ -122,7 +133,7 @@ pub struct StatusReport {
     /// Members of this host whose cluster the agent has no record of, because its state was lost.
     #[serde(default)]
     pub unmanaged: Vec<String>,
-    /// The operator's next step; absent if none is needed or known.
+    /// `next` as text, if it is a repair.
     #[serde(default)]
     pub advice: Option<Advice>,
     /// The newest journal lines, oldest first.
@@ -139,6 +150,18 @@ impl StatusReport {
     #[must_use]
     pub fn agents_lack_quorum(&self) -> bool {
         self.control_quorum_lost || self.notes.iter().any(|note| note == LEGACY_NO_QUORUM_NOTE)
+    }
+
+    /// Whether no leader agent answers. Only it knows the content of the object stores.
+    #[must_use]
+    pub fn lacks_leader_agent(&self) -> bool {
+        self.agents_lack_quorum() || self.hosts.iter().any(|it| it.role == "leader" && !it.answers)
+    }
+
+    /// Sets `next` and `advice`.
+    pub fn set_next(&mut self, next: Remedy) {
+        self.advice = Some(Advice::from(&next));
+        self.next = Some(next);
     }
 
     /// The headline's remark on voters whose health is unknown, or nothing if there are none.
@@ -169,12 +192,12 @@ pub struct Advice {
 }
 
 impl Advice {
-    fn run(text: impl Into<String>, arguments: &str) -> Self {
-        Self { text: text.into(), command: Some(format!("etcd-manager {arguments}")) }
-    }
-
-    fn manual(text: impl Into<String>) -> Self {
-        Self { text: text.into(), command: None }
+    /// Keeps the command apart from the text, even if it has a precondition.
+    fn apart(remedy: &Remedy) -> Self {
+        Self {
+            text: remedy.text.clone(),
+            command: remedy.command.as_ref().map(ToString::to_string),
+        }
     }
 }
 

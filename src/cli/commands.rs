@@ -106,7 +106,7 @@ pub(crate) enum Command {
     Plan(plan::Plan),
     /// Validate a spec file or an agent.toml
     Check(check::Check),
-    /// Explain an error code, or list all codes
+    /// Explain an error or problem code, or list all codes
     Explain(explain::Explain),
     /// Print the applied spec, or an earlier revision
     Spec(spec::Spec),

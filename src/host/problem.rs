@@ -38,7 +38,7 @@ pub enum Subject {
 /// What an operator can do about a problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remedy {
-    /// It starts in lower case and has no final punctuation. It introduces the command, if there is
+    /// It has no final punctuation. It introduces the command, if there is
     /// one, and states the precondition.
     pub text: String,
     pub command: Option<AdvisedCommand>,
@@ -85,6 +85,14 @@ impl Problem {
         Self::new(code, Subject::Node(node.to_owned()), format!("{node}: {text}"))
     }
 
+    /// Whether something has failed already. The views label the other problems as warnings or notes.
+    #[must_use]
+    pub fn is_failure(&self) -> bool {
+        self.severity == Severity::Critical
+            || matches!(self.code.area(), Area::Agents | Area::Members)
+            || self.code == ProblemCode::LinkDown
+    }
+
     #[must_use]
     pub fn with_remedy(self, remedy: Remedy) -> Self {
         Self { remedy: Some(remedy), ..self }
@@ -101,10 +109,17 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)?;
-        let remedy = self.remedy.as_ref().map(Remedy::to_string).unwrap_or_default();
-        let mut rest = remedy.chars();
-        rest.next().map_or(Ok(()), |first| write!(f, ". {}{}", first.to_uppercase(), rest.as_str()))
+        self.remedy
+            .iter()
+            .try_for_each(|remedy| write!(f, ". {}", capitalised(&remedy.to_string())))
     }
+}
+
+/// Turns a remedy into the start of a sentence.
+#[must_use]
+pub fn capitalised(text: &str) -> String {
+    let mut rest = text.chars();
+    rest.next().into_iter().flat_map(char::to_uppercase).chain(rest).collect()
 }
 
 impl Remedy {

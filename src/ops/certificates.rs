@@ -115,7 +115,7 @@ pub async fn register_and_update(
             all.push(reported.clone());
         }
     }
-    report.client_certificates = all;
+    report.set_client_certificates(all);
 }
 
 /// The cluster's recorded certificates, and its revoked serial numbers.

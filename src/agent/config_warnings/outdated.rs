@@ -1,5 +1,6 @@
 //! The warnings of `status` about the certificates and settings that `pki upgrade` corrects.
 
+use host::problem::{Problem, ProblemCode};
 use plan::{Observation, Process};
 use spec::{ClusterSpec, NodeSpec, tls::HOST_MARKER};
 use tls::issuer;
@@ -18,21 +19,23 @@ pub(crate) fn peer_port_warning(
     cluster: &AgentContext,
     spec: &ClusterSpec,
     observation: &Observation,
-) -> Option<String> {
+) -> Option<Problem> {
+    let open = |text: &str| Problem::of_cluster(ProblemCode::OpenPeerPort, text);
     if !spec.has_open_peer_port {
         let pending = spec.nodes.iter().filter(|node| awaits_restriction(node, observation));
         let names = Vec::from_iter(pending.map(|node| node.name.as_str())).join(", ");
         let command = if can_upgrade(cluster, spec) { "pki upgrade" } else { "apply" };
         let advice = format!("Unless that is in progress, run `etcd-manager {command} --now`");
-        return (!names.is_empty())
-            .then(|| format!("{OPEN_PEER_PORT} of {names} until the next restart. {advice}"));
+        return (!names.is_empty()).then(|| {
+            open(&format!("{OPEN_PEER_PORT} of {names} until the next restart")).advising(advice)
+        });
     }
     let advice = if can_upgrade(cluster, spec) {
         UPGRADE
     } else {
         "Set `restrict-peers = true` under [tls], and run `etcd-manager apply`"
     };
-    Some(format!("{OPEN_PEER_PORT}. {advice}"))
+    Some(open(OPEN_PEER_PORT).advising(advice))
 }
 
 /// Whether the spec restricts the node's peers, but its process admits any.
@@ -55,11 +58,6 @@ pub(crate) fn issuer_warning(cluster: &AgentContext, spec: &ClusterSpec) -> Opti
     }
     let host = outdated.issuer_for()?;
     Some(format!("{OUTDATED_ISSUER}. Run `etcd-manager pki issue {host} --renew`"))
-}
-
-/// Whether this is one of the warnings above, whose cause is known.
-pub(crate) fn is_warning(warning: &str) -> bool {
-    [OPEN_PEER_PORT, OUTDATED_ISSUER].iter().any(|start| warning.starts_with(start))
 }
 
 /// `pki upgrade` works through agents that have an `agent.toml` and renew their certificates.

@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
+use host::problem::{AdvisedCommand, Area, Problem, ProblemCode, Severity};
 use serde::{Deserialize, Serialize};
 use spec::Diagnostic;
 
 use crate::status::{
-    StatusReport, client_certificates::ClientCertificateReport, problems::Problems,
-    rebuild::RebuildReport,
+    StatusReport, client_certificates::ClientCertificateReport, rebuild::RebuildReport,
 };
 
 /// A group of checks.
@@ -116,7 +116,6 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         let finding = if advice.is_some() { Finding::problem } else { Finding::not_checked };
         return vec![finding(Check::Cluster, text, next("create it with `etcd-manager apply`"))];
     }
-    let Problems { members, warnings, differences, .. } = Problems::of(report);
     let (healthy, voters) = (report.quorum.healthy, report.quorum.voters);
     let unknown = report.unknown_voters_remark();
     let mut summary = format!("{healthy} of {voters} voters are healthy{unknown}");
@@ -129,7 +128,6 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         summary += &format!("; {fault}");
     }
     let is_well = healthy == voters && !report.agents_lack_quorum();
-    let logs = "fix the cause; `etcd-manager logs NODE` and `etcd-manager events` have details";
     let mut findings = vec![if is_well {
         Finding::passed(Check::Cluster, summary)
     } else {
@@ -139,15 +137,9 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         let text = format!("{fault}, so nothing can be changed");
         findings.push(Finding::problem(Check::Agents, text, next("start the other agents")));
     }
-    findings
-        .extend(members.into_iter().map(|text| Finding::problem(Check::Cluster, text, next(logs))));
-    let plan = next("run `etcd-manager plan` to see the remaining steps");
-    findings.extend(differences.into_iter().map(|it| Finding::warning(Check::Cluster, it, &plan)));
-    // Each host checks its own certificates.
-    let warnings =
-        warnings.into_iter().filter(|it| report.warnings.contains(it) || report.notes.contains(it));
-    findings.extend(warnings.map(|warning| of_warning(report, &warning)));
-    findings.extend(report.client_certificates.iter().map(of_client_certificate));
+    let problems = report.shown_problems();
+    findings.extend(problems.into_iter().filter_map(|it| of_problem(it, advice.as_deref())));
+    findings.extend(report.client_certificates.iter().filter_map(of_valid_certificate));
     if let Some(backup) = &report.backup {
         let create = "run `etcd-manager backup create`";
         findings.push(match &backup.id {
@@ -176,25 +168,39 @@ fn of_rebuild(rebuild: &RebuildReport) -> Finding {
     }
 }
 
-fn of_client_certificate(certificate: &ClientCertificateReport) -> Finding {
-    let owner = certificate.owner();
-    let Some(warning) = &certificate.warning else {
-        let text = format!("{owner}: its certificate is valid until {}", certificate.expires);
-        return Finding::passed(Check::Certificates, text);
-    };
-    let (text, remedy) = warning.split_once(". ").unwrap_or((warning, "renew it"));
-    Finding::warning(Check::Certificates, format!("{owner}: {text}"), remedy)
+fn of_valid_certificate(certificate: &ClientCertificateReport) -> Option<Finding> {
+    let text =
+        format!("{}: its certificate is valid until {}", certificate.owner(), certificate.expires);
+    certificate.warning.is_none().then(|| Finding::passed(Check::Certificates, text))
 }
 
-/// Most warnings of `status` state their remedy in their last sentences.
-fn of_warning(report: &StatusReport, warning: &str) -> Finding {
-    let failure = report.backup.as_ref().and_then(|backup| backup.failure.as_deref());
-    let (text, remedy) = warning.split_once(". ").map_or((warning, None), |(a, b)| (a, Some(b)));
-    if ["backup", "upload", "object store", "delta"].iter().any(|word| text.contains(word)) {
-        let remedy = remedy.unwrap_or("fix the cause, then run `etcd-manager backup create`");
-        let finding = if failure == Some(warning) { Finding::problem } else { Finding::warning };
-        return finding(Check::Backups, text, remedy);
-    }
-    let remedy = remedy.unwrap_or("see docs/guides/repair/troubleshooting.md");
-    Finding::warning(Check::Cluster, text, remedy)
+/// `None` for the problems that `doctor` finds by its own checks. `next` is the cluster's next step.
+fn of_problem(problem: Problem, next: Option<&str>) -> Option<Finding> {
+    let check = match problem.code.area() {
+        _ if problem.code == ProblemCode::CertificateWarning => return None,
+        Area::Quorum | Area::Agents => return None,
+        Area::Members | Area::Cluster => Check::Cluster,
+        Area::Network => Check::Ports,
+        Area::Clocks => Check::Clocks,
+        Area::Disks => Check::Disks,
+        Area::Certificates => Check::Certificates,
+        Area::Backups => Check::Backups,
+    };
+    let (next, fallback) = if problem.code == ProblemCode::MemberUnhealthy {
+        (
+            next,
+            "fix the cause; `etcd-manager logs NODE` and `etcd-manager events` have details"
+                .to_owned(),
+        )
+    } else if problem.severity == Severity::Note {
+        (next, "run `etcd-manager plan` to see the remaining steps".to_owned())
+    } else {
+        (None, format!("see `etcd-manager explain {}`", problem.code))
+    };
+    let own = problem.remedy.as_ref().filter(|it| it.command != Some(AdvisedCommand::Doctor));
+    let remedy =
+        next.map(str::to_owned).or_else(|| own.map(ToString::to_string)).unwrap_or(fallback);
+    let has_failed = problem.is_failure() || problem.code == ProblemCode::BackupFailed;
+    let finding = if has_failed { Finding::problem } else { Finding::warning };
+    Some(finding(check, problem.text, remedy))
 }

@@ -1,45 +1,33 @@
-//! The drift of users and roles in the status document.
+//! The drift of users and roles in the status document. Pure.
 
-use control::ControlState;
-use plan::{AccountChange, Action, Observation, Plan, accounts::AccountState};
-use spec::{ApplyOptions, ClusterSpec, Goal, accounts::Login};
+use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy};
+use plan::{AccountChange, Action, Plan, accounts::AccountState};
+use spec::{ClusterSpec, accounts::Login};
 
-use crate::{
-    accounts::{self, read::Purpose},
-    cluster::AgentContext,
-};
+use crate::status::facts::ClusterFacts;
 
-const CONFINED: &str = "the first apply has not finished, so members still serve clients only on loopback. Let `etcd-manager apply` complete";
-const UNPROTECTED: &str = "authentication is off although the spec enables it, so every client can read and write all keys. Run `etcd-manager apply`";
-
-#[derive(Debug)]
-pub(super) struct Findings {
-    /// Set if the cluster lacks the authentication that it should have, or is not open yet.
-    pub(super) warning: Option<String>,
-    /// The result of [`missing_user`].
-    pub(super) missing_user: Option<String>,
-}
-
-/// The plan of an `apply`, and the findings about its users.
-pub(super) async fn plan(
-    cluster: &AgentContext,
-    state: &ControlState,
-    spec: &ClusterSpec,
-    observation: &Observation,
-) -> (Plan, Findings) {
-    let (goal, history) = (Goal::Converge(ApplyOptions::default()), host::history(state));
-    let (plan, found) =
-        accounts::plan(cluster, &goal, spec, observation, &history, Purpose::Status).await;
-    let missing_user = found.as_ref().and_then(|it| missing_user(spec, it, &plan));
-    let is_open = spec.accounts.enabled == Some(true) && found.is_some_and(|it| !it.enabled);
-    let warning =
-        if observation.is_confined(spec) { Some(CONFINED) } else { is_open.then_some(UNPROTECTED) };
-    (plan, Findings { warning: warning.map(str::to_owned), missing_user })
+/// Warns if the cluster lacks the authentication that it should have, or is not open yet.
+pub(super) fn warning(cluster: &ClusterFacts) -> Option<Problem> {
+    if cluster.observation.is_confined(&cluster.spec) {
+        let text =
+            "the first apply has not finished, so members still serve clients only on loopback";
+        let problem = Problem::of_cluster(ProblemCode::ClientsConfined, text);
+        return Some(problem.advising("let `etcd-manager apply` complete"));
+    }
+    let is_open =
+        cluster.spec.accounts.enabled == Some(true) && !cluster.accounts.as_ref()?.enabled;
+    let text = "authentication is off although the spec enables it, so every client can read and write all keys";
+    let apply = Remedy::run("run", AdvisedCommand::Apply { file: None });
+    is_open.then(|| Problem::of_cluster(ProblemCode::AuthenticationOff, text).with_remedy(apply))
 }
 
 /// The first declared user that `apply` cannot create, because the hosts lack its password. `None`
 /// while nodes need steps, which come first.
-fn missing_user(spec: &ClusterSpec, found: &AccountState, plan: &Plan) -> Option<String> {
+pub(super) fn missing_user(
+    spec: &ClusterSpec,
+    found: &AccountState,
+    plan: &Plan,
+) -> Option<String> {
     if plan.is_refused() || plan.steps.iter().any(|step| !matches!(step.action, Action::Auth(_))) {
         return None;
     }

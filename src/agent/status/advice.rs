@@ -1,215 +1,167 @@
 //! Chooses the one next step that `status` recommends. Pure.
 
-use backup::BackupId;
-use control::{ControlState, GoalOutcome};
-use plan::{Action, DataDir, Fact, Health, Observation, Plan, Process};
-use spec::{ClusterSpec, RecoveryMode};
+use control::GoalOutcome;
+use host::problem::{AdvisedCommand, Area, Precondition, Problem, ProblemCode, Remedy, Severity};
 
 use crate::{
-    hosts::HostAnswer,
-    quorum_loss::{self, Grounds},
+    group::readdressing,
+    quorum_loss::Grounds,
     recovery::view::save_last_copy,
     status::{
-        Advice, QuorumReport, StatusReport,
-        reachability::{unless_lost, without_control_group},
+        Advice, StatusReport, drain, legacy,
+        reachability::{expired_certificate, unless_lost, without_control_group},
+        situation::{QuorumLoss, Recovery, Situation},
         space::{can_reclaim, is_below_quota, is_quota_full},
     },
 };
 
-/// Facts that the status document does not contain.
-#[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(super) struct Situation {
-    /// Set if restarts cannot bring a quorum back.
-    quorum_loss: Option<QuorumLoss>,
-    /// Whether the agents are handling the problem, or will.
-    is_handled: bool,
-    /// The nodes that the operator stopped.
-    stopped: Vec<String>,
-    /// Those of them that `start` cannot bring back, because they have no usable data.
-    unstartable: Vec<String>,
-    /// Whether `apply` would change something now.
-    has_steps: bool,
-    /// Whether changes wait for a maintenance window.
-    has_windows: bool,
-    has_pending_spec: bool,
-    /// Members whose data directory is missing or empty while the others have a quorum.
-    without_data: Vec<String>,
-    /// The first member that still runs although its data directory is gone.
-    running_without_data: Option<String>,
-    /// Whether any node has data on disk, or may have.
-    has_data_on_disk: bool,
-    /// The first node that the spec still places on a host confirmed lost.
-    on_lost_host: Option<String>,
-    /// The nodes that `apply` would only start.
-    to_start: Vec<String>,
-    /// Whether a recovery, possibly of an earlier control group, keeps a node stopped.
-    is_fenced: bool,
-    /// The nodes whose data is not visible because of a mount, each with the cause.
-    unmounted: Vec<(String, String)>,
-    /// The first node whose host in the spec is unreachable and not confirmed lost, and that host.
-    unreachable: Option<(String, String)>,
-    /// The result of [`hung`].
-    hung: Option<String>,
-    /// A declared user that only `user add` can create.
-    missing_user: Option<String>,
+type Rule = fn(&StatusReport, &Situation) -> Option<Remedy>;
+
+/// When a rule applies. Each condition includes the earlier ones.
+#[derive(Clone, Copy)]
+enum When {
+    Always,
+    /// The agent's state is up to date.
+    Current,
+    /// The cluster does not match its spec.
+    Unconverged,
+    /// The agents are not working on it.
+    Idle,
 }
 
-#[derive(Debug)]
-struct QuorumLoss {
-    grounds: Grounds,
-    recovery: Recovery,
-    /// The result of [`restored_revision`].
-    restored: Option<i64>,
+/// The first rule that has a remedy wins.
+const RULES: &[(When, Rule)] = &[
+    (When::Always, |_, it| it.unmanaged.clone()),
+    (When::Always, |it, _| it.readdressing.then(|| Remedy::manual(readdressing::UNFINISHED))),
+    (When::Always, |it, _| it.removed.then(|| after_removal(it))),
+    (When::Always, |it, _| remedy_of(it, &ProblemCode::ClusterReplaced)),
+    (When::Always, |it, _| expired_certificate(it)),
+    (When::Always, |it, _| it.agents_lack_quorum().then(|| without_control_group(it))),
+    (When::Always, |report, it| drain::end_now(report, it.drain.as_ref()?)),
+    (When::Current, |_, it| it.manual_restore.clone()),
+    (When::Idle, last_copy),
+    (When::Idle, resume),
+    (When::Idle, correct_mounts),
+    (When::Idle, |report, it| Some(after_quorum_loss(it.quorum_loss.as_ref()?, report))),
+    (When::Idle, finish_recovery),
+    (When::Idle, replace_damaged),
+    (When::Idle, add_user),
+    (When::Idle, apply_steps),
+    (When::Idle, after_rollback),
+    (When::Idle, start_stopped),
+    (When::Idle, apply_for_stopped),
+    (When::Idle, replace_without_data),
+    (When::Idle, |it, _| is_quota_full(it).then(|| for_full_quota(it))),
+    (When::Idle, move_from_lost_host),
+    // An operation in progress may be waiting for the host.
+    (When::Unconverged, without_host),
+    (When::Idle, for_crash),
+    (When::Idle, |it, _| remedy_of(it, &ProblemCode::MemberHung)),
+    (When::Always, |report, it| drain::end_later(report, it.drain.as_ref()?)),
+];
+
+pub(super) fn next_step(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let applies = |when: When| match when {
+        When::Always => true,
+        When::Current => situation.is_current,
+        When::Unconverged => situation.is_current && !report.converged,
+        When::Idle => situation.is_current && !report.converged && !situation.is_handled,
+    };
+    RULES.iter().filter(|(when, _)| applies(*when)).find_map(|(_, rule)| rule(report, situation))
 }
 
-/// How the cluster can be recovered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Recovery {
-    Automatic,
-    ByCommand,
-}
-
-impl Recovery {
-    fn of(state: &ControlState, spec: &ClusterSpec, now_ms: u64) -> Self {
-        // No automatic recovery starts while an operator has stopped or drained a voter.
-        let stopped = state.stopped();
-        let is_automatic = spec.recovery.mode == RecoveryMode::Auto
-            && spec.auto_recovery_obstacle().is_none()
-            && quorum_loss::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
-            && !quorum_loss::voters(state).iter().any(|voter| stopped.contains(voter));
-        if is_automatic { Self::Automatic } else { Self::ByCommand }
+/// The next step if no rule applies. It needs only the document, so it serves older agents too.
+pub(super) fn fallback(report: &StatusReport) -> Option<Remedy> {
+    if report.cluster.is_empty() {
+        let text = "to take over a running cluster, use `etcd-manager adopt`. To get a lost one back, use `etcd-manager restore`. To create an empty one";
+        return report
+            .destroyed
+            .is_none()
+            .then(|| Remedy::run(text, AdvisedCommand::Apply { file: None }));
     }
+    let problems = report.shown_problems();
+    let has_all_agents = problems.iter().all(|it| it.code.area() != Area::Agents);
+    if report.goal.is_some() || (report.rebuilding.is_some() && has_all_agents) {
+        return Some(Remedy::run("follow the change in progress", AdvisedCommand::FollowEvents));
+    }
+    if report.paused.is_some() {
+        return Some(Remedy::run("to allow changes again", AdvisedCommand::Resume));
+    }
+    if report.awaits_restore && has_all_agents {
+        let text = "let the `migrate` or `restore` that created the cluster finish. If it has exited, run it again";
+        return Some(Remedy::manual(text));
+    }
+    let lacks_cause = |it: &Problem| {
+        it.remedy.is_none()
+            || it.severity == Severity::Note
+            || it.code == ProblemCode::MemberUnhealthy
+    };
+    if let Some(diagnosed) = problems.iter().find(|it| it.is_failure() && !lacks_cause(it)) {
+        return diagnosed.remedy.clone();
+    }
+    problems
+        .iter()
+        .any(lacks_cause)
+        .then(|| Remedy::run("check the hosts for the cause", AdvisedCommand::Doctor))
 }
 
-impl Situation {
-    pub(super) fn with_missing_user(self, missing_user: Option<String>) -> Self {
-        Self { missing_user, ..self }
-    }
-
-    pub(super) fn of(
-        state: &ControlState,
-        spec: &ClusterSpec,
-        answers: &[HostAnswer],
-        observation: &Observation,
-        plan: &Plan,
-        now_ms: u64,
-    ) -> Self {
-        let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
-        let members: Vec<String> = members.map(str::to_owned).collect();
-        let recovery = Recovery::of(state, spec, now_ms);
-        let voters = quorum_loss::voters(state);
-        let grounds = total_loss(state, &voters, answers, observation)
-            .or_else(|| quorum_loss::grounds(&voters, observation));
-        let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
-        let was_rolled_back = state.settled.as_ref().is_some_and(|last| last.rolled_back.is_some());
-        let stopped = &state.stopped() - &state.drained();
-        let lacks_data = |name: &String| {
-            let dir = observation.node(name).and_then(|node| node.data_dir.known());
-            members.contains(name)
-                && !state.is_drained(name)
-                && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
-        };
-        let stopped = spec.nodes.iter().map(|node| &node.name).filter(|it| stopped.contains(*it));
-        let stopped: Vec<String> = stopped.cloned().collect();
-        let cannot_start = |name: &&String| {
-            let dir = observation.node(name).and_then(|node| node.data_dir.known());
-            members.is_empty() || dir.is_some_and(|dir| !matches!(dir, DataDir::Formed { .. }))
-        };
-        Self {
-            quorum_loss: grounds.map(|grounds| QuorumLoss {
-                grounds,
-                recovery,
-                restored: restored_revision(state),
-            }),
-            is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
-            unstartable: stopped.iter().filter(cannot_start).cloned().collect(),
-            stopped,
-            without_data: quorum_loss::lost_alongside_a_quorum(observation)
-                .into_iter()
-                .filter(lacks_data)
-                .collect(),
-            running_without_data: observation
-                .nodes
-                .iter()
-                .find(|node| node.runs_without_data())
-                .map(|node| node.name.clone()),
-            has_data_on_disk: observation.nodes.iter().any(|node| {
-                matches!(node.data_dir, Fact::Unknown(_) | Fact::Known(DataDir::Formed { .. }))
-            }),
-            on_lost_host: spec
-                .nodes
-                .iter()
-                .find(|node| state.lost.get(&node.name) == Some(&node.host))
-                .map(|node| node.name.clone()),
-            to_start: nodes_to_start(plan),
-            is_fenced: observation
-                .nodes
-                .iter()
-                .any(|it| it.data_dir == Fact::Known(DataDir::Fenced)),
-            unmounted: host::mount_problems(observation),
-            unreachable: unreachable(state, spec, answers),
-            hung: hung(observation),
-            missing_user: None,
-            has_pending_spec: state.has_pending_spec(),
-            has_windows: !spec.running.windows.is_empty(),
-            has_steps: !plan.is_refused()
-                && !was_rolled_back
-                && state.deferred.is_none()
-                && plan.steps.iter().any(|step| is_change(&step.action)),
+impl StatusReport {
+    /// The next step with its command apart from its text, whatever the agent's build.
+    pub(super) fn next_step(&self) -> Option<Advice> {
+        match (&self.next, &self.advice) {
+            (Some(next), _) => Some(Advice::apart(next)),
+            (None, Some(advice)) => Some(legacy::apart(advice)),
+            (None, None) => fallback(self).as_ref().map(Advice::apart),
         }
     }
 }
 
-/// The revision that a restore installed, if no later backup is verified. The latest backup then holds
-/// the state that the operator discarded.
-fn restored_revision(state: &ControlState) -> Option<i64> {
-    let last = state.recoveries.iter().rfind(|it| it.phase.has_opened())?;
-    let verified =
-        state.backup.as_ref().and_then(|it| it.verified.as_ref()?.0.parse::<BackupId>().ok());
-    let is_backed_up = verified.is_some_and(|id| id.epoch >= last.attempt.epoch.get());
-    last.image.as_ref().filter(|_| last.request.restores() && !is_backed_up).map(|it| it.revision)
+fn remedy_of(report: &StatusReport, code: &ProblemCode) -> Option<Remedy> {
+    report.problems.iter().flatten().find(|it| it.code == *code)?.remedy.clone()
 }
 
-fn unreachable(
-    state: &ControlState,
-    spec: &ClusterSpec,
-    answers: &[HostAnswer],
-) -> Option<(String, String)> {
-    let mut nodes = spec.nodes.iter().filter(|node| state.lost.get(&node.name) != Some(&node.host));
-    let node =
-        nodes.find(|node| answers.iter().any(|it| it.host == node.host && it.facts.is_err()))?;
-    Some((node.name.clone(), node.host.clone()))
+fn apply(report: &StatusReport) -> AdvisedCommand {
+    let file = report.spec_source.as_deref().unwrap_or("cluster.toml");
+    AdvisedCommand::Apply { file: Some(file.to_owned()) }
 }
 
-/// The first running node that does not answer its own agent. A status call needs no quorum, so a
-/// partition is not the cause. A restart would not repair a certificate.
-fn hung(observation: &Observation) -> Option<String> {
-    let node = observation.nodes.iter().find(|node| {
-        matches!(node.process, Fact::Known(Process::Running(_)))
-            && matches!(node.health, Fact::Known(Health::Unhealthy(_)))
-            && node.status.known().is_none()
-            && node.bad_certificates.is_none()
-            && !node.runs_without_data()
-    });
-    node.map(|node| node.name.clone())
+fn replace(node: &str, situation: &Situation) -> AdvisedCommand {
+    AdvisedCommand::ReplaceMember { node: node.to_owned(), now: situation.has_windows }
 }
 
-fn nodes_to_start(plan: &Plan) -> Vec<String> {
-    let nodes = plan.steps.iter().filter_map(|step| match &step.action {
-        Action::StartNode { node } => Some(node.clone()),
-        _ => None,
-    });
-    nodes.collect()
+const RECOVER: AdvisedCommand = AdvisedCommand::Recover { lost: Vec::new() };
+
+fn last_copy(_: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let node = situation.running_without_data.as_ref().filter(|_| !situation.has_data_on_disk)?;
+    Some(Remedy::manual(save_last_copy(node)))
 }
 
-/// A member that only `member replace` repairs, and the reason.
-fn to_replace<'a>(
-    report: &'a StatusReport,
-    situation: &Situation,
-) -> Option<(&'a str, &'static str)> {
+fn resume(report: &StatusReport, _: &Situation) -> Option<Remedy> {
+    let text = "changes are paused. To allow them again";
+    report.paused.is_some().then(|| Remedy::run(text, AdvisedCommand::Resume))
+}
+
+fn correct_mounts(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let (node, _) = situation.unmounted.first()?;
+    let causes = situation.unmounted.iter().map(|(node, cause)| format!("{node}: {cause}"));
+    let causes = Vec::from_iter(causes).join("; ");
+    let command = if report.quorum.tolerance < 0 { RECOVER } else { replace(node, situation) };
+    let text = format!(
+        "correct the mounts ({causes}). Only to give that data up, make /etc/fstab match the present mounts and run"
+    );
+    Some(Remedy::run(text, command).only_if(Precondition::DataIsGivenUp))
+}
+
+fn finish_recovery(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let text = "an earlier recovery keeps nodes stopped. If that lasts, complete it";
+    (situation.is_fenced && report.quorum.tolerance < 0)
+        .then(|| Remedy::run(text, RECOVER).only_if(Precondition::ProblemLasts))
+}
+
+fn replace_damaged(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     if let Some(node) = report.divergent.first() {
-        return Some((node, "replace the member whose data differs from the majority's"));
+        let text = "replace the member whose data differs from the majority's";
+        return Some(Remedy::run(text, replace(node, situation)));
     }
     // After a rollback of its whole host, a member's files look intact. Only its leader knows better.
     let member = report.members.iter().find(|member| {
@@ -219,104 +171,51 @@ fn to_replace<'a>(
     })?;
     let text =
         "the node cannot run on its data. Unless the wrong disk is mounted, replace the member";
-    (report.quorum.tolerance >= 0).then_some((&member.name, text))
+    (report.quorum.tolerance >= 0).then(|| {
+        Remedy::run(text, replace(&member.name, situation)).only_if(Precondition::DiskIsMounted)
+    })
 }
 
-/// The advice if a host of the spec is unreachable. An operation in progress may be waiting for it.
-fn without_host(report: &StatusReport, situation: &Situation) -> Option<Advice> {
-    let (node, host) = situation.unreachable.as_ref()?;
-    let text = format!(
-        "bring back {host} and its agent, and check that the other hosts can reach it. If it was reinstalled, join it again and run `etcd-manager apply`"
-    );
-    Some(Advice::manual(if report.quorum.tolerance < 0 || report.rebuilding.is_some() {
-        text
+fn add_user(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let user = situation.missing_user.clone()?;
+    let text = "create the missing user from the workstation; the hosts lack its password";
+    let is_healthy = report.members.iter().all(|it| it.health == "healthy");
+    is_healthy.then(|| Remedy::run(text, AdvisedCommand::AddUser { user }))
+}
+
+fn apply_steps(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    situation.has_steps.then(|| apply_despite(&situation.without_data, report))
+}
+
+fn apply_despite(without_data: &[String], report: &StatusReport) -> Remedy {
+    let only_if = (!without_data.is_empty()).then_some(Precondition::DiskIsMounted);
+    Remedy { only_if, ..Remedy::run(apply_text(without_data, report), apply(report)) }
+}
+
+fn after_rollback(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    report.last.as_ref()?.rolled_back.as_ref()?;
+    let text = if !situation.without_data.is_empty() {
+        let text = apply_text(&situation.without_data, report);
+        format!("{text}. Correct the setting that was rolled back, then run")
+    } else if report.quorum.healthy == report.quorum.voters {
+        "correct or revert the change that was rolled back, then run".to_owned()
     } else {
-        format!(
-            "{text}. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
-        )
-    }))
-}
-
-/// The grounds if no reachable voter has intact data. A node that is outvoted or has no key space counts only here, because intact
-/// members would repair it.
-fn total_loss(
-    state: &ControlState,
-    voters: &[String],
-    answers: &[HostAnswer],
-    observation: &Observation,
-) -> Option<Grounds> {
-    let mut observation = observation.clone();
-    for node in &mut observation.nodes {
-        let is_outvoted = state.divergence(&node.name).is_some() && node.process.known().is_some();
-        if is_outvoted || answers.iter().any(|answer| answer.lacks_key_space(&node.name)) {
-            node.process = Fact::Known(Process::Stopped { ended: None });
-            node.data_dir = Fact::Known(DataDir::Damaged);
-        }
-    }
-    quorum_loss::grounds(voters, &observation)
-        .filter(|it| it.lost.len() + it.unreachable.len() == it.voters)
-}
-
-/// Adds the next step to the report, and removes the statements that contradict it. `is_current`:
-/// whether this agent's state is up to date.
-pub(super) fn add(report: &mut StatusReport, situation: &Situation, is_current: bool) {
-    for node in &situation.unstartable {
-        let start = format!("; next step: run `etcd-manager start {node}`");
-        for note in &mut report.notes {
-            *note = note.replace(&start, ", and has no usable data");
-        }
-        let members = report.members.iter_mut().filter(|member| member.name == *node);
-        for exit in members.flat_map(|it| &mut it.last_exit).filter(|it| it.cause == "stopped") {
-            "it has no usable data, so it cannot be started".clone_into(&mut exit.remedy);
-        }
-    }
-    // The other agents may refuse a removed one, which says nothing about the cluster.
-    if report.removed && report.quorum.tolerance < 0 {
-        report.quorum = QuorumReport { voters: 0, healthy: 0, tolerance: 0 };
-        report.warnings.clear();
-    }
-    report.advice = next_step(report, situation, is_current);
-}
-
-fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> Option<Advice> {
-    if report.removed {
-        return Some(after_removal(report));
-    }
-    if report.agents_lack_quorum() {
-        return Some(without_control_group(report));
-    }
-    if !is_current || report.converged {
         return None;
+    };
+    Some(Remedy::run(text, apply(report)).only_if(Precondition::SpecIsCorrected))
+}
+
+fn start_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let Situation { stopped, unstartable, .. } = situation;
+    let mut nodes = Vec::from_iter(stopped.iter().filter(|it| !unstartable.contains(it)).cloned());
+    nodes.first()?;
+    // Without names, the command waits for every node.
+    let is_rest_healthy =
+        report.members.iter().all(|it| it.health == "healthy" || stopped.contains(&it.name));
+    if unstartable.is_empty() && is_rest_healthy {
+        nodes.clear();
     }
-    if situation.is_handled {
-        return without_host(report, situation);
-    }
-    if let Some(node) =
-        situation.running_without_data.as_ref().filter(|_| !situation.has_data_on_disk)
-    {
-        return Some(Advice::manual(save_last_copy(node)));
-    }
-    if report.paused.is_some() {
-        return Some(Advice::run("changes are paused. To allow them again", "resume"));
-    }
-    if let [(node, _), ..] = situation.unmounted.as_slice() {
-        let causes = situation.unmounted.iter().map(|(node, cause)| format!("{node}: {cause}"));
-        let causes = Vec::from_iter(causes).join("; ");
-        let command =
-            if report.quorum.tolerance < 0 { "recover" } else { &format!("member replace {node}") };
-        return Some(Advice::manual(format!(
-            "correct the mounts ({causes}). Only to give that data up, make /etc/fstab match the present mounts and run `etcd-manager {command}`"
-        )));
-    }
-    if let Some(loss) = &situation.quorum_loss {
-        return Some(after_quorum_loss(loss, report));
-    }
-    if situation.is_fenced && report.quorum.tolerance < 0 {
-        return Some(Advice::manual(
-            "an earlier recovery keeps nodes stopped. If that lasts, run `etcd-manager recover` to complete it",
-        ));
-    }
-    with_quorum(report, situation)
+    Some(Remedy::run(start_text(report), AdvisedCommand::Start { nodes }))
 }
 
 fn start_text(report: &StatusReport) -> &'static str {
@@ -328,99 +227,67 @@ fn start_text(report: &StatusReport) -> &'static str {
     }
 }
 
-/// The next step if no recovery is needed.
-fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
-    let now = if situation.has_windows { " --now" } else { "" };
-    if let Some((node, text)) = to_replace(report, situation) {
-        return Some(Advice::run(text, &format!("member replace {node}{now}")));
-    }
-    if let Some(user) = &situation.missing_user
-        && report.members.iter().all(|it| it.health == "healthy")
-    {
-        let text = "create the missing user from the workstation; the hosts lack its password";
-        return Some(Advice::run(text, &format!("user add {}", base::shell::word(user))));
-    }
-    let apply = format!(
-        "apply {}",
-        base::shell::word(report.spec_source.as_deref().unwrap_or("cluster.toml"))
-    );
-    if situation.has_steps {
-        return Some(Advice::run(apply_text(&situation.without_data, report), &apply));
-    }
-    if !situation.without_data.is_empty()
-        && report.last.as_ref().is_some_and(|it| it.rolled_back.is_some())
-    {
-        let text = apply_text(&situation.without_data, report);
-        return Some(Advice::manual(format!(
-            "{text}. Correct the setting that was rolled back, then run `etcd-manager {apply}`"
-        )));
-    }
-    if report.last.as_ref().is_some_and(|it| it.rolled_back.is_some())
-        && report.quorum.healthy == report.quorum.voters
-    {
-        return Some(Advice::manual(format!(
-            "correct or revert the change that was rolled back, then run `etcd-manager {apply}`"
-        )));
-    }
-    let Situation { stopped, unstartable, .. } = situation;
-    let startable = stopped.iter().filter(|node| !unstartable.contains(node));
-    let startable: String = startable.map(|node| format!(" {node}")).collect();
-    if !startable.is_empty() {
-        // Without names, the command waits for every node.
-        let is_rest_healthy =
-            report.members.iter().all(|it| it.health == "healthy" || stopped.contains(&it.name));
-        let nodes = if unstartable.is_empty() && is_rest_healthy { "" } else { &startable };
-        return Some(Advice::run(start_text(report), &format!("start{nodes}")));
-    }
-    if !unstartable.is_empty() {
-        let is_formed = report.bootstrap.as_deref() == Some("formed");
-        let text = if is_formed {
-            apply_text(unstartable, report)
-        } else {
-            "create the cluster".to_owned()
-        };
-        return Some(Advice::run(text, &apply));
-    }
-    if let Some(node) =
-        situation.running_without_data.as_ref().filter(|_| report.quorum.tolerance >= 0)
-    {
-        let text = "do not stop any node. Unless its disk is only unmounted or hidden by another mount, replace each member that runs without data now, one at a time";
-        return Some(Advice::run(text, &format!("member replace {node}{now}")));
-    }
-    if let Some(node) = situation.on_lost_host.as_ref().filter(|_| !is_quota_full(report)) {
-        return Some(Advice::manual(format!(
-            "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. With managed TLS, use the machine that has the CA. Run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
-        )));
-    }
-    let advice = is_quota_full(report).then(|| for_full_quota(report));
-    advice
-        .or_else(|| without_host(report, situation))
-        .or_else(|| for_crash(report, situation, &apply))
-        .or_else(|| situation.hung.as_deref().map(for_hung))
+fn apply_for_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    situation.unstartable.first()?;
+    Some(if report.bootstrap.as_deref() == Some("formed") {
+        apply_despite(&situation.unstartable, report)
+    } else {
+        Remedy::run("create the cluster", apply(report))
+    })
 }
 
-/// The node may only be busy, so the command is only part of the text.
-fn for_hung(node: &str) -> Advice {
-    Advice::manual(format!(
-        "{node} is running, but does not answer its own agent. If that lasts, run `etcd-manager restart {node}`"
-    ))
+fn replace_without_data(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let node = situation.running_without_data.as_ref().filter(|_| report.quorum.tolerance >= 0)?;
+    let text = "do not stop any node. Unless its disk is only unmounted or hidden by another mount, replace each member that runs without data now, one at a time";
+    Some(Remedy::run(text, replace(node, situation)).only_if(Precondition::DiskIsMounted))
+}
+
+fn move_from_lost_host(_: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let node = situation.on_lost_host.clone()?;
+    let text = format!(
+        "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. With managed TLS, use the machine that has the CA, and run"
+    );
+    Some(Remedy::run(text, AdvisedCommand::MoveMember { node }).only_if(Precondition::HostIsLost))
+}
+
+fn without_host(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let (node, host) = situation.unreachable.clone()?;
+    let text = format!(
+        "bring back {host} and its agent; `etcd-manager doctor` looks for the cause. If it was reinstalled, join it again and run `etcd-manager apply`"
+    );
+    if report.quorum.tolerance < 0 || report.rebuilding.is_some() {
+        return Some(Remedy::manual(text));
+    }
+    let text = format!("{text}. Only if the host is permanently lost, run");
+    Some(Remedy::run(text, AdvisedCommand::MoveMember { node }).only_if(Precondition::HostIsLost))
 }
 
 /// The advice if a node keeps exiting while a change is unfinished, which is then the likely cause.
-fn for_crash(report: &StatusReport, situation: &Situation, apply: &str) -> Option<Advice> {
+fn for_crash(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let node = &report.members.iter().find(|it| it.restarts > 0 && it.health != "healthy")?.name;
-    situation.has_pending_spec.then(|| Advice::manual(format!("see why {node} exits with `etcd-manager logs {node}`. If the last change of the spec is the cause, correct it and run `etcd-manager {apply}`")))
+    let text = format!(
+        "see why {node} exits with `etcd-manager logs {node}`. If the last change of the spec is the cause, correct it and run"
+    );
+    situation
+        .has_pending_spec
+        .then(|| Remedy::run(text, apply(report)).only_if(Precondition::SpecIsCorrected))
 }
 
-fn for_full_quota(report: &StatusReport) -> Advice {
+fn for_full_quota(report: &StatusReport) -> Remedy {
     if is_below_quota(&report.members) {
-        return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
+        return Remedy::run(
+            "clear the NOSPACE alarm, now that the quota has room",
+            AdvisedCommand::Defragment { compact: false },
+        );
     }
     if can_reclaim(&report.members) {
-        return Advice::run("reclaim the unused space in the databases", "defrag");
+        return Remedy::run(
+            "reclaim the unused space in the databases",
+            AdvisedCommand::Defragment { compact: false },
+        );
     }
     let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
-    Advice::run(text, "defrag --compact")
+    Remedy::run(text, AdvisedCommand::Defragment { compact: true })
 }
 
 /// `apply` replaces a member without data, so an unmounted disk must be ruled out first.
@@ -444,7 +311,7 @@ fn apply_text(without_data: &[String], report: &StatusReport) -> String {
     )
 }
 
-fn after_removal(report: &StatusReport) -> Advice {
+fn after_removal(report: &StatusReport) -> Remedy {
     let text = format!(
         "this host was removed from cluster {}, so its agent does not know the cluster's state",
         report.cluster
@@ -452,57 +319,59 @@ fn after_removal(report: &StatusReport) -> Advice {
     let others = report.hosts.iter();
     let others = others.filter(|host| host.host != report.agent.host && !host.address.is_empty());
     match others.min_by_key(|host| !host.answers) {
-        Some(host) => Advice::run(
+        Some(host) => Remedy::run(
             // The remaining agents refuse this host's certificate.
             format!("{text}. Run this on a workstation or a remaining host"),
-            &format!("status --agent {}", base::shell::word(&host.address)),
+            AdvisedCommand::Status { agent: host.address.clone() },
         ),
-        None => Advice::manual(format!("{text}. Run the command on a remaining host")),
+        None => Remedy::manual(format!("{text}. Run the command on a remaining host")),
     }
 }
 
-fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {
+fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Remedy {
     let Grounds { lost, unreachable, voters, depends_on_unreachable } = &loss.grounds;
     let has_no_data = lost.len() + unreachable.len() == *voters;
     if !unreachable.is_empty() && (*depends_on_unreachable || has_no_data) {
-        return unless_lost(report, &format!("recover --lost {}", unreachable.join(",")));
+        return unless_lost(report, unreachable.clone());
     }
     if let Some(revision) = loss.restored.filter(|_| has_no_data) {
-        return Advice::manual(format!(
+        return Remedy::manual(format!(
             "no voter has intact data, and no backup has been verified since revision {revision} was restored. Unless a disk is only unmounted, or `etcd-manager backup list` shows a backup of the current epoch, repeat that `restore` command with `--again`"
         ));
     }
     let backup = report.backup.as_ref();
     match (has_no_data, loss.recovery) {
-        (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Advice::manual(
+        (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Remedy::manual(
             "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
              snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
         ),
-        (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Advice::run(
+        (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Remedy::run(
             "no voter has intact data, and no backup is verified. Choose one for `etcd-manager restore --id ID`",
-            "backup list",
+            AdvisedCommand::ListBackups,
         ),
-        (true, _) => Advice::run(
+        (true, _) => Remedy::run(
             "no voter has intact data. Unless a disk is only unmounted, restore the latest backup, on a voter's host",
-            "restore",
-        ),
-        (false, Recovery::Automatic) => Advice::manual(
-            "wait for the automatic recovery. If `etcd-manager events` reports that it cannot proceed, run `etcd-manager recover`",
-        ),
-        (false, Recovery::ByCommand) => Advice::run(
+            AdvisedCommand::Restore { snapshot: None },
+        ).only_if(Precondition::DiskIsMounted),
+        (false, Recovery::Automatic) => Remedy::run(
+            "wait for the automatic recovery. If `etcd-manager events` reports that it cannot proceed, run",
+            RECOVER,
+        ).only_if(Precondition::ProblemLasts),
+        (false, Recovery::ByCommand) => Remedy::run(
             "the quorum is lost. Unless a disk is only unmounted, recover from the remaining data",
-            "recover",
-        ),
+            RECOVER,
+        ).only_if(Precondition::DiskIsMounted),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use control::{BootstrapPhase, LineageRecord};
-    use plan::fixture::PlanFixture;
-
     use super::*;
     use crate::status::{LastRequest, tests::report};
+
+    fn idle() -> Situation {
+        Situation { is_current: true, has_data_on_disk: true, ..Situation::default() }
+    }
 
     #[test]
     fn a_missing_data_directory_is_named_before_apply_replaces_its_member() {
@@ -517,27 +386,12 @@ mod tests {
     fn start_is_advised_only_for_nodes_that_have_data() {
         let advise = |unstartable: &[&str]| {
             let situation = Situation {
-                quorum_loss: None,
-                is_handled: false,
                 stopped: vec!["n1".to_owned(), "n2".to_owned()],
                 unstartable: unstartable.iter().map(|&node| node.to_owned()).collect(),
-
-                has_steps: false,
-                to_start: Vec::new(),
-                is_fenced: false,
-                unmounted: Vec::new(),
-                unreachable: None,
-                hung: None,
-                missing_user: None,
-                has_windows: false,
-                has_pending_spec: false,
-                without_data: Vec::new(),
-                running_without_data: None,
-                has_data_on_disk: true,
-                on_lost_host: None,
+                ..idle()
             };
             let report = StatusReport { paused: None, ..report() };
-            next_step(&report, &situation, true).unwrap().command.unwrap()
+            Advice::from(&next_step(&report, &situation).unwrap()).command.unwrap()
         };
         assert_eq!(advise(&[]), "etcd-manager start");
         assert_eq!(advise(&["n1"]), "etcd-manager start n2");
@@ -558,28 +412,9 @@ mod tests {
 
     #[test]
     fn a_node_on_a_lost_host_is_moved_to_a_host_that_the_operator_names() {
-        let situation = Situation {
-            quorum_loss: None,
-            is_handled: false,
-            stopped: Vec::new(),
-            unstartable: Vec::new(),
-
-            has_steps: false,
-            to_start: Vec::new(),
-            is_fenced: false,
-            unmounted: Vec::new(),
-            unreachable: None,
-            hung: None,
-            missing_user: None,
-            has_windows: false,
-            has_pending_spec: false,
-            without_data: Vec::new(),
-            running_without_data: None,
-            has_data_on_disk: true,
-            on_lost_host: Some("n2".to_owned()),
-        };
+        let situation = Situation { on_lost_host: Some("n2".to_owned()), ..idle() };
         let report = StatusReport { paused: None, ..report() };
-        let advice = next_step(&report, &situation, true).unwrap();
+        let advice = Advice::from(&next_step(&report, &situation).unwrap());
         assert!(advice.text.contains("member move n2") && advice.command.is_none(), "{advice:?}");
     }
 
@@ -593,10 +428,10 @@ mod tests {
                 voters: 3,
                 depends_on_unreachable: lost < 2,
             };
-            after_quorum_loss(
+            Advice::from(&after_quorum_loss(
                 &QuorumLoss { grounds, recovery, restored: None },
                 &StatusReport { backup: None, ..report() },
-            )
+            ))
         };
         let grounds = Grounds {
             lost: vec!["n".to_owned()],
@@ -621,26 +456,19 @@ mod tests {
     }
 
     #[test]
-    fn no_automatic_recovery_is_announced_while_a_voter_is_stopped() {
-        let mut fixture = PlanFixture::healthy(3);
-        fixture.spec.recovery.mode = RecoveryMode::Auto;
-        fixture.spec.recovery.loss_max = u64::MAX;
-        let lineage = LineageRecord { lineage: fixture.lineage(), phase: BootstrapPhase::Formed };
-        let mut state = ControlState { lineage: Some(lineage), ..Default::default() };
-        assert_eq!(Recovery::of(&state, &fixture.spec, 0), Recovery::Automatic);
-        state.nodes.entry("n1".to_owned()).or_default().desired = Some(false);
-        assert_eq!(Recovery::of(&state, &fixture.spec, 0), Recovery::ByCommand);
+    fn a_replaced_cluster_is_never_advised_to_recover() {
+        let replaced = Problem::of_cluster(ProblemCode::ClusterReplaced, "").advising("stop it");
+        let problems = Some(vec![replaced.clone()]);
+        let report = StatusReport { problems, control_quorum_lost: true, ..report() };
+        assert_eq!(next_step(&report, &idle()), replaced.remedy);
     }
 
     #[test]
-    fn a_restart_is_advised_only_for_a_member_that_does_not_answer_its_agent() {
-        let mut fixture = PlanFixture::healthy(3);
-        fixture.make_unhealthy("n2", "timed out");
-        assert_eq!(hung(&fixture.observation), None);
-        fixture.observed_mut("n2").status = Fact::Unknown("timed out".to_owned());
-        let advice = for_hung(&hung(&fixture.observation).unwrap());
-        assert!(advice.text.ends_with("`etcd-manager restart n2`"), "{advice:?}");
-        fixture.observed_mut("n2").bad_certificates = Some("expired".to_owned());
-        assert_eq!(hung(&fixture.observation), None);
+    fn hosts_are_not_taken_for_lost_after_a_certificate_has_expired() {
+        let mut report = StatusReport { control_quorum_lost: true, ..report() };
+        assert_eq!(next_step(&report, &idle()).unwrap().only_if, Some(Precondition::HostIsLost));
+        report.hosts[0].certificate.as_mut().unwrap().days_left = Some(-1);
+        let next = next_step(&report, &idle()).unwrap();
+        assert!(next.command.is_none() && next.text.contains("/pki/peer.pem"), "{next:?}");
     }
 }

@@ -5,10 +5,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use backup::BackupId;
 use base::VerificationLevel;
 use control::{BackupFailure, BackupRecord};
-use host::UploadReport;
+use host::{
+    UploadReport,
+    problem::{AdvisedCommand, Problem, ProblemCode, Remedy, Subject},
+};
 use spec::BackupSpec;
 
-use crate::{backups::upload_reports::uploads_of, hosts::HostAnswer, status::BackupReport};
+use crate::{
+    backups::upload_reports::{uploads, uploads_of},
+    hosts::HostAnswer,
+    status::{
+        BackupReport, StatusReport,
+        facts::{ClusterFacts, StatusFacts},
+        rebuild::Evidence,
+        restorable::add_restorable,
+    },
+};
 
 /// Time for a slow or retried backup before it counts as overdue.
 const GRACE: Duration = Duration::from_secs(10 * 60);
@@ -16,7 +28,44 @@ const GRACE: Duration = Duration::from_secs(10 * 60);
 /// How far an object store may lag behind the local directories.
 const UPLOAD_GRACE: Duration = Duration::from_secs(5 * 60);
 
-pub(crate) fn backup_report(
+/// Adds the backup section, and returns its warnings.
+pub(super) fn add_backups(
+    report: &mut StatusReport,
+    facts: &StatusFacts,
+    cluster: &ClusterFacts,
+) -> Vec<Problem> {
+    let (Some(desired), Some(found)) = (&cluster.spec.backup, &cluster.backups) else {
+        return Vec::new();
+    };
+    let (state, answers, record) = (&facts.state, &cluster.answers, &found.record);
+    let is_complete = found.unlisted.is_empty() && answers.iter().all(|it| it.facts.is_ok());
+    let mut reported = backup_report(record, found.recorded_ms, uploads(desired, answers));
+    let restorable =
+        add_restorable(&mut reported, record, &found.catalog, found.recorded_revision, is_complete);
+    let knows_stores = !report.lacks_leader_agent();
+    let mut warnings = Vec::new();
+    if knows_stores {
+        warnings = upload_warnings(&reported, desired, answers, base::unix_ms(facts.now));
+    }
+    warnings.extend(backup_warnings(record, desired, facts.now));
+    warnings.extend(restorable);
+    if reported.restorable.is_none() {
+        // The backups may be intact in a location that could not be listed.
+        warnings.extend(
+            found.unlisted.iter().map(|it| Problem::of_cluster(ProblemCode::BackupDamaged, it)),
+        );
+    }
+    warnings.extend(recorder_warnings(answers));
+    let can_opt_in = !cluster.hosts.is_empty() && cluster.spec.pki.is_some();
+    let rebuild = Evidence::of(desired, state, &cluster.bundle, answers, found.catalog.sources());
+    let is_busy = state.goal.is_some() || state.serving_lineage().is_none();
+    warnings.extend(rebuild.warnings(&reported.uploads, is_busy));
+    reported.rebuild = (desired.include_ca || can_opt_in).then(|| rebuild.report(knows_stores));
+    report.backup = Some(reported);
+    warnings
+}
+
+fn backup_report(
     record: &BackupRecord,
     recorded_ms: Option<u64>,
     uploads: Vec<UploadReport>,
@@ -41,70 +90,93 @@ pub(crate) fn backup_report(
 }
 
 /// Warnings about failed, overdue and unverified backups.
-pub(crate) fn backup_warnings(
-    record: &BackupRecord,
-    spec: &BackupSpec,
-    now: SystemTime,
-) -> Vec<String> {
+fn backup_warnings(record: &BackupRecord, spec: &BackupSpec, now: SystemTime) -> Vec<Problem> {
+    let create = || Remedy::run("fix the cause, then run", AdvisedCommand::CreateBackup);
     let late = record.taken.as_ref().and_then(|(taken, at_ms)| {
         let due = spec.next_after(UNIX_EPOCH + Duration::from_millis(*at_ms));
         (now > due + GRACE).then(|| {
             let due = humantime::format_rfc3339_seconds(due);
-            format!("a backup has been overdue since {due}; the last one is {}", taken.id)
+            let text =
+                format!("a backup has been overdue since {due}; the last one is {}", taken.id);
+            Problem::of_cluster(ProblemCode::BackupOverdue, text)
+                .with_remedy(Remedy::run("run", AdvisedCommand::CreateBackup))
         })
     });
     let unverified =
         unverified(record, now).or_else(|| below_full_level(record)).filter(|_| spec.verify);
-    record.failure.as_ref().map(describe).into_iter().chain(late).chain(unverified).collect()
+    let failed = record.failure.iter().map(|it| {
+        Problem::of_cluster(ProblemCode::BackupFailed, describe(it)).with_remedy(create())
+    });
+    failed.chain(late).chain(unverified).collect()
 }
 
 /// Warns of a verification that has neither succeeded nor failed in time.
-fn unverified(record: &BackupRecord, now: SystemTime) -> Option<String> {
+fn unverified(record: &BackupRecord, now: SystemTime) -> Option<Problem> {
     let (taken, at_ms) = record.taken.as_ref()?;
     let is_decided = record.verified.as_ref().is_some_and(|(id, _)| *id == taken.id)
         || record.failure.as_ref().is_some_and(|failure| failure.id.is_some());
     (!is_decided && base::unix_ms(now) > at_ms + base::millis(GRACE)).then(|| {
-        format!("backup {} is not verified yet: run `etcd-manager backup verify`", taken.id)
+        let text = format!("backup {} is not verified yet", taken.id);
+        Problem::of_cluster(ProblemCode::BackupUnverified, text)
+            .with_remedy(Remedy::run("run", AdvisedCommand::VerifyBackup))
     })
 }
 
 /// Warns if the last verification is known to have left out a check.
-fn below_full_level(record: &BackupRecord) -> Option<String> {
+fn below_full_level(record: &BackupRecord) -> Option<Problem> {
     let ((id, _), level) = (record.verified.as_ref()?, record.verification_level);
     let remedy = match level {
         VerificationLevel::Unknown | VerificationLevel::Full => return None,
-        VerificationLevel::Checksums => "Run `etcd-manager backup create`",
-        VerificationLevel::Data => "Run `etcd-manager backup verify` to see the cause",
+        VerificationLevel::Checksums => Remedy::run("run", AdvisedCommand::CreateBackup),
+        VerificationLevel::Data => {
+            Remedy::run("to see the cause, run", AdvisedCommand::VerifyBackup)
+        }
     };
     let limitation = level.limitation()?;
-    Some(format!("backup {id} is verified only at level {level}: {limitation}. {remedy}"))
+    let text = format!("backup {id} is verified only at level {level}: {limitation}");
+    Some(Problem::of_cluster(ProblemCode::BackupUnverified, text).with_remedy(remedy))
 }
 
 /// The warnings of every host's delta recorder.
-pub(crate) fn recorder_warnings(answers: &[HostAnswer]) -> Vec<String> {
+fn recorder_warnings(answers: &[HostAnswer]) -> Vec<Problem> {
     let mut warnings = Vec::new();
     for HostAnswer { host, facts, .. } in answers {
         let prefix = if host.is_empty() { String::new() } else { format!("host {host}: ") };
         let own = facts.iter().flat_map(|facts| &facts.recorder_warnings);
-        warnings.extend(own.map(|warning| format!("{prefix}{warning}")));
+        warnings.extend(own.map(|warning| {
+            Problem::new(
+                ProblemCode::WritesNotRecorded,
+                Subject::Host(host.clone()),
+                format!("{prefix}{warning}"),
+            )
+        }));
     }
     warnings
 }
 
 /// Warnings about object stores that fail or lag, and about hosts that could not take over the
 /// uploads.
-pub(crate) fn upload_warnings(
+fn upload_warnings(
     backup: &BackupReport,
     spec: &BackupSpec,
     answers: &[HostAnswer],
     now_ms: u64,
-) -> Vec<String> {
+) -> Vec<Problem> {
     let mut warnings = Vec::new();
     for store in &backup.uploads {
         let url = &store.url;
-        warnings.extend(store.warning.iter().map(|what| format!("object store {url}: {what}")));
+        let mut warn = |text: String| {
+            warnings.push(Problem::new(
+                ProblemCode::UploadFailing,
+                Subject::Destination(url.clone()),
+                text,
+            ));
+        };
+        if let Some(what) = &store.warning {
+            warn(format!("object store {url}: {what}"));
+        }
         if let Some(why) = &store.failure {
-            warnings.push(format!("object store {url}: {why}"));
+            warn(format!("object store {url}: {why}"));
             continue;
         }
         // With frequent backups the last one is always recent, so also check the age of the first
@@ -119,19 +191,23 @@ pub(crate) fn upload_warnings(
         let is_behind = |at_ms: &u64| backup.recorded_ms > Some(at_ms + base::millis(UPLOAD_GRACE));
         if let Some(at_ms) = store.uploaded_ms.filter(is_behind) {
             let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
-            warnings.push(format!("writes since {at} are not uploaded to {url}"));
+            warn(format!("writes since {at} are not uploaded to {url}"));
         } else if is_overdue && store.backup != backup.id {
-            warnings.push(format!("the upload of the last backup to {url} is not confirmed"));
+            warn(format!("the upload of the last backup to {url} is not confirmed"));
         }
         for answer in answers {
             let own = uploads_of(answer).find(|it| it.url == *url);
             if let Some(why) = own.and_then(|it| it.failure.as_ref()) {
                 let host = &answer.host;
-                warnings.push(if answer.leads {
-format!("the leader agent on host {host} cannot upload to {url}, so another host uploads and the store is not pruned: {why}")
-} else {
-format!("host {host} cannot access {url}, so it cannot take over the uploads: {why}")
-});
+                warn(if answer.leads {
+                    format!(
+                        "the leader agent on host {host} cannot upload to {url}, so another host uploads and the store is not pruned: {why}"
+                    )
+                } else {
+                    format!(
+                        "host {host} cannot access {url}, so it cannot take over the uploads: {why}"
+                    )
+                });
             }
         }
     }
@@ -151,6 +227,10 @@ mod tests {
     use control::TakenBackup;
 
     use super::*;
+
+    fn texts(problems: Vec<Problem>) -> Vec<String> {
+        problems.into_iter().map(|it| it.text).collect()
+    }
 
     fn every(time: &str) -> BackupSpec {
         let text = format!(
@@ -177,7 +257,7 @@ mod tests {
                 (minutes * 60_000, UploadReport { url: "s3://b".into(), ..store });
             let report = backup_report(&BackupRecord::default(), Some(now_ms), vec![store]);
             let report = BackupReport { id: Some("a".into()), at_ms: Some(0), ..report };
-            upload_warnings(&report, &every("1h"), &[], now_ms).concat()
+            texts(upload_warnings(&report, &every("1h"), &[], now_ms)).concat()
         };
         let empty = UploadReport::default;
         let has = || UploadReport { backup: Some("a".into()), uploaded_ms: Some(0), ..empty() };
@@ -202,18 +282,18 @@ mod tests {
         let taken = TakenBackup { id: "a".into(), host: String::new(), revision: 1, bytes: 2 };
         let mut record = BackupRecord { taken: Some((taken, 0)), ..BackupRecord::default() };
         let at = |minutes: u64| UNIX_EPOCH + Duration::from_secs(minutes * 60);
-        assert_eq!(backup_warnings(&record, &spec, at(9)), [""; 0]);
-        let unverified = backup_warnings(&record, &spec, at(11)).concat();
+        assert_eq!(texts(backup_warnings(&record, &spec, at(9))), [""; 0]);
+        let unverified = texts(backup_warnings(&record, &spec, at(11))).concat();
         assert!(unverified.starts_with("backup a is not verified yet"), "{unverified}");
         record.verified = Some(("a".into(), 0));
-        assert_eq!(backup_warnings(&record, &spec, at(65)), [""; 0]);
-        let late = backup_warnings(&record, &spec, at(130));
+        assert_eq!(texts(backup_warnings(&record, &spec, at(65))), [""; 0]);
+        let late = texts(backup_warnings(&record, &spec, at(130)));
         assert_eq!(
             late,
             ["a backup has been overdue since 1970-01-01T01:00:00Z; the last one is a"]
         );
         let reason = "disk full".to_owned();
         record.failure = Some(BackupFailure { id: None, reason, at_ms: 1, is_inconclusive: false });
-        assert_eq!(backup_warnings(&record, &spec, at(1)), ["a backup failed: disk full"]);
+        assert_eq!(texts(backup_warnings(&record, &spec, at(1))), ["a backup failed: disk full"]);
     }
 }

@@ -6,9 +6,6 @@ use base::certificates::{IssuedCertificate, newest};
 use control::TrustRecord;
 use serde::{Deserialize, Serialize};
 
-/// The end of each warning.
-pub(super) const INSTALL: &str = "install the new files";
-
 /// The newest certificate of a user or application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientCertificateReport {
@@ -45,7 +42,7 @@ impl ClientCertificateReport {
             };
             format!(
                 "its certificate {when} {expires}. Run `{}` on the machine with the CA, and \
-                 {INSTALL}",
+                 install the new files",
                 certificate.renewal_command()
             )
         });

@@ -1,17 +1,21 @@
 //! The part of `status` about divergent data.
 
 use control::{ControlState, Divergence, Finding};
+use host::problem::{Problem, ProblemCode};
 use spec::{ClusterSpec, RecoveryMode};
 
-use crate::{hosts::HostAnswer, status::StatusReport};
+use crate::{
+    hosts::HostAnswer,
+    status::{StatusReport, legacy},
+};
 
-/// Adds the latest comparison and the outvoted members. Their warnings come first.
+/// Adds the latest comparison and the outvoted members, and returns their problems.
 pub(super) fn add_comparison(
     report: &mut StatusReport,
     state: &ControlState,
     spec: &ClusterSpec,
     answers: &[HostAnswer],
-) {
+) -> Vec<Problem> {
     let facts = answers.iter().filter_map(|answer| answer.facts.as_ref().ok());
     report.comparison = facts.into_iter().find_map(|facts| facts.comparison.clone());
     report.divergent = state.divergences().map(|(node, _)| node.clone()).collect();
@@ -37,10 +41,16 @@ pub(super) fn add_comparison(
                 "Run {command} to archive its data, rebuild the member and clear the CORRUPT alarm"
             )
         };
-        format!("{node}: {divergence}{finding}. {next}")
+        Problem::of_node(ProblemCode::MemberDivergent, node, format!("{divergence}{finding}"))
+            .advising(next)
     };
-    let general = report.comparison.as_ref().and_then(|it| it.warning.clone());
-    report.warnings.splice(0..0, state.divergences().map(warning).chain(general));
     let is_disputed = report.comparison.as_ref().is_some_and(|it| it.disputed);
     report.converged &= !is_disputed && report.divergent.is_empty();
+    let code = if is_disputed { ProblemCode::DataDisputed } else { ProblemCode::ComparisonFailing };
+    let general = report.comparison.as_ref().and_then(|it| it.warning.as_ref());
+    state
+        .divergences()
+        .map(warning)
+        .chain(general.map(|it| legacy::of_sentences(code, it)))
+        .collect()
 }

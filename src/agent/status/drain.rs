@@ -1,8 +1,9 @@
 //! The drain's part of the status: its holder, the warning when it lasts, and the next step. Pure.
 
 use control::{Drain, DrainPhase};
+use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy, Subject};
 
-use crate::status::{Advice, DrainReport, StatusReport, layout::duration};
+use crate::status::{DrainReport, StatusReport, layout::duration};
 
 /// A drain that has lasted this many seconds may have been forgotten.
 const OVERDUE_SECONDS: u64 = 60 * 60;
@@ -30,40 +31,40 @@ pub(super) fn report(drain: &Drain, now_ms: u64) -> DrainReport {
     }
 }
 
-/// Adds the warning and, unless another problem comes first, the next step.
-pub(super) fn add(report: &mut StatusReport, drain: &Drain, now_ms: u64) {
-    let holder = drain.holder();
-    if now_ms.saturating_sub(drain.since_ms) / 1000 >= OVERDUE_SECONDS {
-        report.warnings.push(format!(
-            "{holder} has held the drain lock for over an hour. Other drains, restarts and defragmentation wait for it"
-        ));
-    }
-    if drain.keeps_nodes_down() {
-        let members = report.members.iter_mut().filter(|it| drain.nodes.contains(&it.name));
-        for exit in members.flat_map(|it| &mut it.last_exit).filter(|it| it.cause == "stopped") {
-            exit.remedy = format!("run `etcd-manager {}`", drain.undrain());
-        }
-    }
-    let is_reachable = report.hosts.iter().all(|it| it.host != drain.host || it.answers);
+pub(super) fn overdue(drain: &Drain, now_ms: u64) -> Option<Problem> {
+    let text = format!(
+        "{} has held the drain lock for over an hour. Other drains, restarts and defragmentation wait for it",
+        drain.holder()
+    );
+    (now_ms.saturating_sub(drain.since_ms) / 1000 >= OVERDUE_SECONDS)
+        .then(|| Problem::new(ProblemCode::DrainOverdue, Subject::Host(drain.host.clone()), text))
+}
+
+/// The next step if the quorum needs the drained nodes.
+pub(super) fn end_now(report: &StatusReport, drain: &Drain) -> Option<Remedy> {
     let is_needed = drain.keeps_nodes_down() && !drain.interrupts && report.quorum.tolerance < 0;
-    if is_reachable && is_needed && !report.agents_lack_quorum() && report.rebuilding.is_none() {
-        let text = format!("the cluster has no quorum without {holder}. Start its nodes now");
-        report.advice = Some(Advice::run(text, &drain.undrain()));
-    }
-    if is_reachable
-        && report.rebuilding.is_none()
-        && report.advice.is_none()
-        && drain.phase != DrainPhase::Returning
-    {
-        let text = if drain.phase == DrainPhase::Suspended {
-            format!(
-                "run `drain` again before you reboot {holder} or continue the work on it. If the work is finished, end its drain"
-            )
-        } else {
+    let text = format!("the cluster has no quorum without {}. Start its nodes now", drain.holder());
+    undrain(report, drain, text).filter(|_| is_needed)
+}
+
+pub(super) fn end_later(report: &StatusReport, drain: &Drain) -> Option<Remedy> {
+    let holder = drain.holder();
+    let text = match drain.phase {
+        DrainPhase::Returning => return None,
+        DrainPhase::Suspended => format!(
+            "run `drain` again before you reboot {holder} or continue the work on it. If the work is finished, end its drain"
+        ),
+        DrainPhase::Draining | DrainPhase::Drained => {
             format!("when the work on {holder} is finished, end its drain")
-        };
-        report.advice = Some(Advice::run(text, &drain.undrain()));
-    }
+        }
+    };
+    undrain(report, drain, text)
+}
+
+fn undrain(report: &StatusReport, drain: &Drain, text: String) -> Option<Remedy> {
+    let is_reachable = report.hosts.iter().all(|it| it.host != drain.host || it.answers);
+    (is_reachable && report.rebuilding.is_none())
+        .then(|| Remedy::run(text, AdvisedCommand::Undrain { host: drain.host.clone() }))
 }
 
 #[cfg(test)]
@@ -75,8 +76,7 @@ mod tests {
         let drain =
             Drain { host: "h".to_owned(), phase: DrainPhase::Suspended, ..Drain::default() };
         assert!(report(&drain, 0).text.contains("do not reboot it"));
-        let mut status = StatusReport { advice: None, ..crate::status::tests::report() };
-        add(&mut status, &drain, 0);
-        assert!(status.advice.unwrap().text.starts_with("run `drain` again"));
+        let next = end_later(&crate::status::tests::report(), &drain);
+        assert!(next.unwrap().text.starts_with("run `drain` again"));
     }
 }

@@ -2,10 +2,9 @@
 
 use base::ClusterId;
 use control::ControlState;
+use host::problem::{AdvisedCommand, Precondition, Remedy};
 use plan::{DataDir, Observation};
 use spec::{Binary, ClusterSpec};
-
-use crate::status::Advice;
 
 /// The next step if the voters' data directories hold another cluster than the recorded one, or most
 /// are older than recorded. `etcdutl` keeps the cluster ID if it gets the same token and peer URLs.
@@ -13,7 +12,7 @@ pub(super) fn advice(
     state: &ControlState,
     spec: &ClusterSpec,
     observation: &Observation,
-) -> Option<Advice> {
+) -> Option<Remedy> {
     let is_idle = state.recovery.is_none() && state.goal.is_none();
     let lineage = state.formed_lineage().filter(|_| is_idle)?;
     let voters: Vec<&str> = lineage.members().collect();
@@ -22,20 +21,25 @@ pub(super) fn advice(
     let Some((at, found)) = replacement(lineage.cluster_id(), &dirs) else {
         let node = spec.node(voters.get(outdated(&dirs)?)?);
         let node = node.filter(|node| node.binary != Binary::InTree)?;
-        return Some(Advice::manual(format!(
-            "most data directories are older than recorded. If the wrong disks are mounted, fix that. If you ran `etcdutl snapshot restore` and want to keep that data, stop any etcd that you started yourself, and on the host of {}, run `etcd-manager restore --from-snapshot {}`. Otherwise run `etcd-manager recover`",
+        let text = format!(
+            "most data directories are older than recorded. If the wrong disks are mounted, fix that. If you ran `etcdutl snapshot restore` and want to keep that data, stop any etcd that you started yourself, and on the host of {}, run `etcd-manager restore --from-snapshot {}`. Otherwise run",
             node.name,
             base::shell::word(&node.data_dir.display().to_string())
-        )));
+        );
+        let recover = AdvisedCommand::Recover { lost: Vec::new() };
+        return Some(Remedy::run(text, recover).only_if(Precondition::DataIsGivenUp));
     };
     let node = spec.node(voters.get(at)?)?;
-    let path = node.data_dir.display().to_string();
-    Some(Advice::manual(format!(
-        "the data directories hold cluster {found} instead of {}, as after `etcdutl snapshot restore`. If the wrong disks are mounted, fix that. Otherwise stop any etcd that you started yourself, and take the cluster back: on the host of {}, run `etcd-manager restore --from-snapshot {}`",
+    let snapshot = Some(node.data_dir.display().to_string());
+    let text = format!(
+        "the data directories hold cluster {found} instead of {}, as after `etcdutl snapshot restore`. If the wrong disks are mounted, fix that. Otherwise stop any etcd that you started yourself, and take the cluster back: on the host of {}, run",
         lineage.cluster_id(),
         node.name,
-        base::shell::word(&path)
-    )))
+    );
+    Some(
+        Remedy::run(text, AdvisedCommand::Restore { snapshot })
+            .only_if(Precondition::DataIsGivenUp),
+    )
 }
 
 /// The first voter whose data is older than recorded, if that is so for a majority.

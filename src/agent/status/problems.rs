@@ -1,141 +1,202 @@
-//! Reduces the status document to a list that states each problem once. Pure.
-//!
-//! The document describes one fault from several angles: an unreachable host appears in `hosts`, in
-//! its members' `reason`, in `notes` and in `warnings`.
+//! Builds the list that states each problem once, and from which every view derives. Pure.
 
-use host::{MemberReport, reports_full_quota};
+use std::cmp::Reverse;
+
+use host::{
+    MemberReport,
+    problem::{Area, Problem, ProblemCode, Remedy, Severity, Subject},
+    reports_full_quota,
+};
 use spec::host_and_port;
 
-use crate::{
-    config_warnings::outdated,
-    status::{
-        LEGACY_NO_QUORUM_NOTE, StatusReport,
-        reachability::host_problem,
-        recovery::is_loss_warning,
-        warnings::{ADOPTED, THIN, TLS_TRANSITION, flapping},
-    },
+use crate::status::{
+    HostReport, StatusReport, client_certificates::ClientCertificateReport, legacy,
 };
 
-/// The problems of a cluster, as sentences.
-#[derive(Debug, Default)]
-pub struct Problems {
-    /// Unreachable agents, and the loss of their quorum.
-    pub agents: Vec<String>,
-    /// Unhealthy members on reachable hosts.
-    pub members: Vec<String>,
-    pub warnings: Vec<String>,
-    /// The remaining notes.
-    pub differences: Vec<String>,
-}
-
-/// The start of a note that describes a step of the plan.
-const STEP: &str = "to do: ";
-/// The start of a note about a problem of an agent or its tasks.
-pub(super) const OF_AGENT: &str = "agent on ";
+/// With less free space, a member cannot start its next log file.
+const DISK_FULL_BYTES: u64 = 64 << 20;
 
 impl StatusReport {
-    /// Each problem of the cluster, stated once.
+    /// Each problem of the cluster, the most serious first, whatever the agent's build.
     #[must_use]
-    pub fn problems(&self) -> Problems {
-        Problems::of(self)
+    pub fn problems(&self) -> Vec<Problem> {
+        self.problems.clone().unwrap_or_else(|| complete(self, legacy::read_findings(self)))
+    }
+
+    #[must_use]
+    pub fn has(&self, code: &ProblemCode) -> bool {
+        self.problems().iter().any(|problem| problem.code == *code)
     }
 
     /// The steps that would make the cluster match its spec, each with its reason.
-    pub fn planned_steps(&self) -> impl Iterator<Item = &str> {
-        self.notes.iter().filter_map(|note| note.strip_prefix(STEP))
+    pub fn planned_steps(&self) -> impl Iterator<Item = String> {
+        let all = self.problems().into_iter();
+        all.filter(|it| it.code == ProblemCode::ChangePending).map(|it| it.text)
+    }
+
+    /// The problems as people read them below a headline. Nodes share the line of a common problem, and
+    /// the first step of a plan stands for the others, which follow from it.
+    #[must_use]
+    pub fn shown_problems(&self) -> Vec<Problem> {
+        let mut shown: Vec<Problem> = Vec::new();
+        let (steps, rest): (Vec<_>, Vec<_>) =
+            self.problems().into_iter().partition(|it| it.code == ProblemCode::ChangePending);
+        for problem in rest.into_iter().filter(|it| it.code.area() != Area::Quorum) {
+            match shown.iter_mut().find_map(|known| Some((joined(known, &problem)?, known))) {
+                Some((text, known)) => known.text = text,
+                None => shown.push(problem),
+            }
+        }
+        let more = match steps.len() {
+            0 | 1 => String::new(),
+            count => format!(" (step 1 of {count}; `status --wide` lists all)"),
+        };
+        let first = steps.into_iter().next();
+        shown.extend(
+            first.map(|it| Problem { text: format!("{}{}{more}", legacy::STEP, it.text), ..it }),
+        );
+        shown
+    }
+
+    /// Replaces the client certificates with those that the workstation knows.
+    pub fn set_client_certificates(&mut self, all: Vec<ClientCertificateReport>) {
+        let expiring = all.iter().filter_map(of_client).collect();
+        self.replace_problems(|code| *code == ProblemCode::ClientCertificateExpiring, expiring);
+        self.client_certificates = all;
+    }
+
+    pub(super) fn replace_problems(
+        &mut self,
+        is_replaced: fn(&ProblemCode) -> bool,
+        new: Vec<Problem>,
+    ) {
+        if let Some(problems) = &mut self.problems {
+            problems.retain(|it| !is_replaced(&it.code));
+            problems.splice(0..0, new);
+            sort(problems);
+        }
     }
 }
 
-impl Problems {
-    pub(crate) fn of(report: &StatusReport) -> Self {
-        let mut agents = Vec::new();
-        let mut notes: Vec<&str> = report.notes.iter().map(String::as_str).collect();
-        notes.retain(|note| *note != LEGACY_NO_QUORUM_NOTE);
-        let mut unhealthy: Vec<&MemberReport> =
-            report.members.iter().filter(|member| member.health != "healthy").collect();
-        for host in report.hosts.iter().filter(|host| !host.answers) {
-            let mention = format!("the agent on {} is unreachable", host.host);
-            let is_there = |member: &&MemberReport| host_of(member) == Some(&host.host);
-            let names: Vec<&str> =
-                report.members.iter().filter(is_there).map(|it| it.name.as_str()).collect();
-            let nodes =
-                if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
-            agents.push(host_problem(report, host, &nodes));
-            notes.retain(|note| !note.contains(&mention));
-            unhealthy.retain(|it| !it.reason.as_ref().is_some_and(|it| it.contains(&mention)));
-        }
-        if let Some(fault) = report.control_fault() {
-            agents.push(format!("{fault}, so nothing can be changed. Nodes keep running, and are restarted if they crash"));
-        }
-        // The warning about the quota covers these members.
-        unhealthy.retain(|member| member.pid.is_none() || !reports_full_quota(&member.errors));
-        let mut members = Vec::new();
-        for member in &unhealthy {
-            let prefix = format!("{}: ", member.name);
-            let own = notes.iter().filter_map(|note| note.strip_prefix(&prefix));
-            let own = own.map(|note| without_advice(note, report)).collect();
-            members.push((member.name.clone(), describe(member, own)));
-            notes.retain(|note| !note.starts_with(&prefix));
-        }
-        let repeated: Vec<String> = unhealthy.iter().copied().filter_map(flapping).collect();
-        let is_new = |warning: &&String| !warning.starts_with(THIN) && !repeated.contains(warning);
-        let mut warnings = grouped(certificate_warnings(report));
-        warnings.extend(report.warnings.iter().filter(is_new).cloned());
-        warnings.extend(notes.extract_if(.., |note| note.starts_with(OF_AGENT)).map(str::to_owned));
-        let (steps, notes): (Vec<&str>, Vec<&str>) =
-            notes.into_iter().partition(|note| note.starts_with(STEP));
-        let notes = notes.iter().map(|note| without_advice(note, report));
-        let differences = notes.chain(first_step(&steps)).collect();
-        Self { agents, members: grouped(members), warnings, differences }
+/// One text for two problems that differ only in the owner before their first colon.
+fn joined(first: &Problem, second: &Problem) -> Option<String> {
+    let ((owners, text), (owner, other)) =
+        (first.text.split_once(": ")?, second.text.split_once(": ")?);
+    let has_owner = matches!(second.subject, Subject::Node(_))
+        || second.code == ProblemCode::CertificateWarning
+        || second.code.is_of_agent();
+    (has_owner && (&first.code, text, &first.remedy) == (&second.code, other, &second.remedy))
+        .then(|| format!("{owners}, {owner}: {text}"))
+}
+
+fn sort(problems: &mut [Problem]) {
+    problems.sort_by_key(|it| Reverse((it.severity, it.is_failure())));
+}
+
+/// Adds the problems that follow from the document's fields, and removes the findings that they explain.
+pub(super) fn complete(report: &StatusReport, mut findings: Vec<Problem>) -> Vec<Problem> {
+    let mut all = of_data(report);
+    all.extend(of_quorum(report));
+    all.extend(of_agents(report));
+    for member in &report.members {
+        all.extend(of_member(report, member, &mut findings));
     }
+    all.extend(of_certificates(report));
+    let is_specific = findings.iter().any(|it| it.code == ProblemCode::DataDisputed);
+    all.retain(|it| it.code != ProblemCode::DataDisputed || !is_specific);
+    all.extend(findings);
+    sort(&mut all);
+    all
+}
 
-    /// Whether anything has a cause left to find. A finished recovery or adoption has none.
-    pub(crate) fn needs_diagnosis(&self) -> bool {
-        let Self { agents, members, warnings, differences } = self;
-        [agents, members, differences].iter().any(|list| !list.is_empty())
-            || warnings.iter().any(|warning| {
-                !is_loss_warning(warning)
-                    && !warning.starts_with(ADOPTED)
-                    && !warning.starts_with(TLS_TRANSITION)
-                    && !outdated::is_warning(warning)
-                    && !warning.ends_with(super::client_certificates::INSTALL)
-            })
+fn of_data(report: &StatusReport) -> Vec<Problem> {
+    let has_alarm =
+        report.members.iter().flat_map(|it| &it.errors).any(|it| it.contains("alarm:CORRUPT"));
+    let is_disputed = report.comparison.as_ref().is_some_and(|it| it.disputed);
+    let alarm = has_alarm
+        .then(|| Problem::of_cluster(ProblemCode::CorruptAlarm, "the CORRUPT alarm is raised"));
+    let dispute = is_disputed
+        .then(|| Problem::of_cluster(ProblemCode::DataDisputed, "the members' data differs"));
+    alarm.into_iter().chain(dispute).collect()
+}
+
+fn of_quorum(report: &StatusReport) -> Option<Problem> {
+    let (code, verdict) = if report.is_quorum_unknown() {
+        (ProblemCode::QuorumUnknown, "the quorum is unknown")
+    } else {
+        (ProblemCode::NoQuorum, "the cluster has no quorum")
+    };
+    let (healthy, voters) = (report.quorum.healthy, report.quorum.voters);
+    let unknown = report.unknown_voters_remark();
+    let text = format!("{healthy} of {voters} voters are healthy{unknown}, so {verdict}");
+    (report.quorum.tolerance < 0 && !report.members.is_empty())
+        .then(|| Problem::of_cluster(code, text))
+}
+
+pub(super) fn of_agents(report: &StatusReport) -> Vec<Problem> {
+    let quorum = report.control_fault().map(|fault| {
+        let text = format!("{fault}, so nothing can be changed. Nodes keep running, and are restarted if they crash");
+        Problem::of_cluster(ProblemCode::AgentsLackQuorum, text)
+    });
+    let unreachable = report.hosts.iter().filter(|host| !host.answers);
+    quorum.into_iter().chain(unreachable.map(|host| of_host(report, host))).collect()
+}
+
+fn of_host(report: &StatusReport, host: &HostReport) -> Problem {
+    let (own, name) = (&report.agent.host, &host.host);
+    let there = report.members.iter().filter(|member| host_of(member) == Some(name));
+    let nodes = Vec::from_iter(there.map(|it| it.name.as_str())).join(", ");
+    let nodes = if nodes.is_empty() { nodes } else { format!(" ({nodes})") };
+    let reason = host.reason.as_deref().unwrap_or("reason unknown");
+    let text = if !host.answers_client {
+        format!("agent on {name}{nodes} is unreachable: {reason}")
+    } else if report.agents_lack_quorum() {
+        format!("{name}{nodes} answers this machine, but {own} is cut off from it: {reason}")
+    } else {
+        format!("{name}{nodes} answers this machine, but is cut off from {own}: {reason}")
+    };
+    let code =
+        if host.answers_client { ProblemCode::HostCutOff } else { ProblemCode::AgentUnreachable };
+    Problem::new(code, Subject::Host(name.clone()), text)
+}
+
+/// The problem of an unhealthy member, unless another one explains it. Takes the findings that repeat it.
+fn of_member(
+    report: &StatusReport,
+    member: &MemberReport,
+    findings: &mut Vec<Problem>,
+) -> Option<Problem> {
+    let subject = Subject::Node(member.name.clone());
+    let is_diagnosed =
+        findings.iter().any(|it| it.subject == subject && it.code.area() == Area::Members);
+    // The problem about the quota covers the members that only reject writes.
+    let is_well =
+        member.health == "healthy" || member.pid.is_some() && reports_full_quota(&member.errors);
+    if is_well && !is_diagnosed {
+        return None;
     }
-}
-
-/// The first step of a plan gives the cause. The others follow from it.
-fn first_step(steps: &[&str]) -> Option<String> {
-    Some(match steps {
-        [] => return None,
-        [only] => (*only).to_owned(),
-        [first, ..] => format!("{first} (step 1 of {}; `status --wide` lists all)", steps.len()),
-    })
-}
-
-/// The member's host. Older agents do not report it, but it is usually in the peer URL.
-pub(crate) fn host_of(member: &MemberReport) -> Option<&str> {
-    member.host.as_deref().or_else(|| Some(host_and_port(member.peer_urls.first()?)?.0))
-}
-
-/// Each certificate warning, with the name of its owner.
-pub(crate) fn certificate_warnings(report: &StatusReport) -> Vec<(String, String)> {
-    let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
-    let agents = report.hosts.iter().map(|it| (format!("agent on {}", it.host), &it.certificate));
-    let all = members.chain(agents);
-    let own = all.filter_map(|(owner, found)| Some((owner, found.as_ref()?.warning.clone()?)));
-    let clients = report.client_certificates.iter();
-    own.chain(clients.filter_map(|it| Some((it.owner(), it.warning.clone()?)))).collect()
-}
-
-/// The last exit, unless the running process was started deliberately or long ago.
-pub(super) fn relevant_exit(member: &MemberReport) -> Option<&host::LastExit> {
-    const RECENT_S: u64 = 60;
-    let follows_crash = member.restarts > 0 && member.uptime_s.is_none_or(|it| it < RECENT_S);
-    member.last_exit.as_ref().filter(|_| member.pid.is_none() || follows_crash)
+    findings.retain(|it| it.subject != subject || it.code != ProblemCode::MemberRestarted);
+    let is_unobserved = member.health == "unknown"
+        && report.hosts.iter().any(|it| !it.answers && host_of(member) == Some(&it.host));
+    if is_diagnosed || is_unobserved {
+        let is_explained = |code: &ProblemCode| {
+            *code == ProblemCode::ChangeWaiting
+                || member.state == "crash-loop" && *code == ProblemCode::ChangeBlocked
+        };
+        findings.retain(|it| it.subject != subject || !is_explained(&it.code));
+        return None;
+    }
+    let notes =
+        findings.extract_if(.., |it| it.subject == subject && it.severity == Severity::Note);
+    Some(describe(member, &notes.collect::<Vec<_>>()))
 }
 
 /// Combines a member's notes, reason and last exit, leaving out the parts that repeat another.
-fn describe(member: &MemberReport, mut parts: Vec<String>) -> String {
+fn describe(member: &MemberReport, notes: &[Problem]) -> Problem {
+    let prefix = format!("{}: ", member.name);
+    let mut parts = Vec::from_iter(notes.iter().map(|it| it.text.replacen(&prefix, "", 1)));
+    let mut remedies =
+        Vec::from_iter(notes.iter().flat_map(|it| &it.remedy).map(Remedy::to_string));
     let exit = relevant_exit(member);
     let was_stopped = exit.is_some_and(|exit| exit.cause == "stopped");
     let reason = member.reason.as_deref().unwrap_or("reason unknown");
@@ -148,33 +209,44 @@ fn describe(member: &MemberReport, mut parts: Vec<String>) -> String {
         if !parts.iter().any(|part| part.contains(&exit.text)) {
             parts.push(format!("last exit: {}", exit.text));
         }
-        if !parts.iter().any(|part| part.contains("; next step: ") || part.contains(&exit.remedy)) {
-            parts.push(exit.remedy.clone());
+        if remedies.is_empty() && !parts.iter().any(|part| part.contains(&exit.remedy)) {
+            remedies.push(exit.remedy.clone());
         }
     }
-    parts.join("; ")
+    let free =
+        member.disk_free_bytes.filter(|free| *free < DISK_FULL_BYTES && member.pid.is_some());
+    parts.extend(free.map(|free| format!("its disk is full ({} free)", base::shown_bytes(free))));
+    let problem = Problem::of_node(ProblemCode::MemberUnhealthy, &member.name, parts.join("; "));
+    if remedies.is_empty() { problem } else { problem.advising(remedies.join("; ")) }
 }
 
-/// Removes the clauses of a note that name the command with which the output ends anyway.
-fn without_advice(note: &str, report: &StatusReport) -> String {
-    let Some(advice) = &report.advice else { return note.to_owned() };
-    let advised = advice.command.as_ref().unwrap_or(&advice.text);
-    let verb = advised.split("etcd-manager ").nth(1).and_then(|rest| rest.split([' ', '`']).next());
-    let Some(verb) = verb else { return note.to_owned() };
-    let mention = format!("`etcd-manager {verb}");
-    let clauses = note.split("; ").enumerate();
-    let kept = clauses.take_while(|(at, clause)| *at == 0 || !clause.contains(&mention));
-    kept.map(|(_, clause)| clause).collect::<Vec<_>>().join("; ")
+/// The last exit, unless the running process was started deliberately or long ago.
+fn relevant_exit(member: &MemberReport) -> Option<&host::LastExit> {
+    const RECENT_S: u64 = 60;
+    let follows_crash = member.restarts > 0 && member.uptime_s.is_none_or(|it| it < RECENT_S);
+    member.last_exit.as_ref().filter(|_| member.pid.is_none() || follows_crash)
 }
 
-/// Turns pairs of owner and text into one sentence per text.
-fn grouped(pairs: Vec<(String, String)>) -> Vec<String> {
-    let mut groups: Vec<(String, String)> = Vec::new();
-    for (owner, text) in pairs {
-        match groups.iter_mut().find(|(_, known)| *known == text) {
-            Some((owners, _)) => *owners += &format!(", {owner}"),
-            None => groups.push((owner, text)),
-        }
-    }
-    groups.into_iter().map(|(owners, text)| format!("{owners}: {text}")).collect()
+/// The member's host. Older agents do not report it, but it is usually in the peer URL.
+pub(crate) fn host_of(member: &MemberReport) -> Option<&str> {
+    member.host.as_deref().or_else(|| Some(host_and_port(member.peer_urls.first()?)?.0))
+}
+
+pub(crate) fn of_certificates(report: &StatusReport) -> Vec<Problem> {
+    let members = report.members.iter().filter_map(|member| {
+        let warning = member.certificate.as_ref()?.warning.as_ref()?;
+        Some(Problem::of_node(ProblemCode::CertificateWarning, &member.name, warning))
+    });
+    let agents = report.hosts.iter().filter_map(|HostReport { host, certificate, .. }| {
+        let text = format!("agent on {host}: {}", certificate.as_ref()?.warning.as_ref()?);
+        Some(Problem::new(ProblemCode::CertificateWarning, Subject::Host(host.clone()), text))
+    });
+    members.chain(agents).chain(report.client_certificates.iter().filter_map(of_client)).collect()
+}
+
+fn of_client(certificate: &ClientCertificateReport) -> Option<Problem> {
+    let problem =
+        legacy::of_sentences(ProblemCode::ClientCertificateExpiring, certificate.warning.as_ref()?);
+    let text = format!("{}: {}", certificate.owner(), problem.text);
+    Some(Problem { subject: Subject::Client(certificate.holder.clone()), text, ..problem })
 }

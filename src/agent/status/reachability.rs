@@ -1,7 +1,9 @@
 //! Statements and advice about hosts that the reporting agent cannot reach. Such hosts may be
 //! serving (R21). Pure.
 
-use crate::status::{Advice, HostReport, StatusReport};
+use host::problem::{AdvisedCommand, Area, Precondition, ProblemCode, Remedy};
+
+use crate::status::{StatusReport, problems};
 
 impl StatusReport {
     /// Whether no quorum was observed, but the voters of unknown health could complete one.
@@ -36,10 +38,12 @@ impl StatusReport {
         for host in &mut self.hosts {
             host.answers_client = hosts.contains(&host.host);
         }
+        self.replace_problems(|code| code.area() == Area::Agents, problems::of_agents(self));
         if let Some(remedy) = self.connection_remedy() {
-            self.advice = Some(Advice::manual(format!(
-                "{remedy}. To check the routes, ports and certificates, run `etcd-manager doctor`"
-            )));
+            let text = format!("{remedy}. To check the routes, ports and certificates, run");
+            self.set_next(
+                Remedy::run(text, AdvisedCommand::Doctor).only_if(Precondition::ProblemLasts),
+            );
         }
     }
 
@@ -49,7 +53,12 @@ impl StatusReport {
         let hosts: Vec<&str> = answering.map(|it| it.host.as_str()).collect();
         // Advice that treats a host as lost never has a command, because it needs a decision.
         let has_command = self.advice.as_ref().is_some_and(|it| it.command.is_some());
-        if hosts.is_empty() || has_command || self.readdressing {
+        let is_about_data =
+            self.next.as_ref().is_some_and(|it| it.only_if == Some(Precondition::DataIsGivenUp));
+        let has_other_cause = self.readdressing
+            || self.has(&ProblemCode::ClusterReplaced)
+            || expired_certificate(self).is_some();
+        if hosts.is_empty() || has_command || is_about_data || has_other_cause {
             return None;
         }
         let cut_off =
@@ -59,17 +68,14 @@ impl StatusReport {
     }
 }
 
-/// The problem of an unreachable host. `nodes` follows its name.
-pub(super) fn host_problem(report: &StatusReport, host: &HostReport, nodes: &str) -> String {
-    let (own, name) = (&report.agent.host, &host.host);
-    let reason = host.reason.as_deref().unwrap_or("reason unknown");
-    if !host.answers_client {
-        format!("agent on {name}{nodes} is unreachable: {reason}")
-    } else if report.agents_lack_quorum() {
-        format!("{name}{nodes} answers this machine, but {own} is cut off from it: {reason}")
-    } else {
-        format!("{name}{nodes} answers this machine, but is cut off from {own}: {reason}")
-    }
+/// The remedy if this agent has lost its quorum, and a certificate that it needs has expired.
+pub(super) fn expired_certificate(report: &StatusReport) -> Option<Remedy> {
+    let mut certificates = report.hosts.iter().flat_map(|host| &host.certificate);
+    let file = &certificates.find(|it| it.days_left.is_some_and(|days| days < 0))?.file;
+    let text = format!(
+        "replace the expired certificate in {file}; the unreachable hosts may be running. If the CA has expired, follow \"Replace an expired CA\" in docs/guides/change/certificates.md"
+    );
+    report.agents_lack_quorum().then(|| Remedy::manual(text))
 }
 
 /// The remedy if the system's resolver failed for a host.
@@ -80,38 +86,33 @@ fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
     )
 }
 
-/// Declaring a host lost is the operator's decision, so the command is only part of the text.
-pub(super) fn unless_lost(report: &StatusReport, arguments: &str) -> Advice {
+pub(super) fn unless_lost(report: &StatusReport, lost: Vec<String>) -> Remedy {
     let first = lookup_remedy(report).unwrap_or(
         "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host",
     );
-    Advice::manual(format!(
-        "{first}. Only if they are permanently lost, run `etcd-manager {arguments}`"
-    ))
+    let text = format!("{first}. Only if they are permanently lost, run");
+    Remedy::run(text, AdvisedCommand::Recover { lost }).only_if(Precondition::HostIsLost)
 }
 
-pub(super) fn without_control_group(report: &StatusReport) -> Advice {
+pub(super) fn without_control_group(report: &StatusReport) -> Remedy {
     let unreachable = report.hosts.iter().filter(|host| !host.answers);
     let unreachable: Vec<&String> = unreachable.map(|host| &host.host).collect();
     if unreachable.is_empty() {
-        return Advice::run(
+        return Remedy::run(
             "all agents are reachable, but have no quorum. Unless they have just started, recover the control group",
-            "control recover",
+            AdvisedCommand::RecoverControlGroup,
         );
     }
     // The reachable voters are too few for the observed quorum, so unreachable ones serve.
     if report.quorum.tolerance >= 0 && report.quorum.healthy <= report.quorum.voters / 2 {
-        return Advice::manual(lookup_remedy(report).unwrap_or(
+        return Remedy::manual(lookup_remedy(report).unwrap_or(
             "the members still have a quorum. Start or reconnect the unreachable agents; `etcd-manager apply` enrols a reinstalled host",
         ));
     }
     // One node identifies its host.
     let names = unreachable.into_iter().map(|host| {
         let member = report.members.iter().find(|member| member.host.as_ref() == Some(host));
-        member.map_or(host, |member| &member.name).as_str()
+        member.map_or(host, |member| &member.name).clone()
     });
-    unless_lost(
-        report,
-        &format!("recover --lost {}", base::shell::word(&names.collect::<Vec<_>>().join(","))),
-    )
+    unless_lost(report, names.collect())
 }

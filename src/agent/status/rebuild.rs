@@ -5,7 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use backup::{Backup, ListedLocation};
 use base::certificates::EncryptedCa;
 use control::ControlState;
-use host::{KitReport, UploadReport};
+use host::{
+    KitReport, UploadReport,
+    problem::{Problem, ProblemCode, Subject},
+};
 use serde::{Deserialize, Serialize};
 use spec::BackupSpec;
 
@@ -17,6 +20,8 @@ const ON_HOSTS: &str = "every backup directory is on a host's root or data file 
 const MOUNT: &str = "Mount storage from another machine there, or add an object store with `etcd-manager backup setup`";
 const WAIT: &str =
     "Check again in a few seconds. The agents update it automatically while they have a quorum";
+const NO_LEADER: &str = "Check again when the agents have a leader, which lists the object stores";
+const REPLACED: &str = "See `etcd-manager explain cluster-replaced`";
 const CREATE: &str = "Run `etcd-manager backup create`";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +49,8 @@ pub(super) struct Evidence<'a> {
     /// The host, the destination and the report of each kit.
     kits: Vec<(&'a str, &'a str, &'a KitReport)>,
     listings: &'a [ListedLocation],
+    /// Whether another cluster was rebuilt from these backups.
+    is_replaced: bool,
 }
 
 impl<'a> Evidence<'a> {
@@ -58,7 +65,9 @@ impl<'a> Evidence<'a> {
             let own = answer.facts.iter().flat_map(|facts| &facts.kits);
             own.map(|(to, kit)| (answer.host.as_str(), to.as_str(), kit))
         });
+        let mut problems = answers.iter().flat_map(|it| &it.facts).flat_map(|it| &it.problems);
         Self {
+            is_replaced: problems.any(|it| it.code == ProblemCode::ClusterReplaced),
             spec,
             ca: state.trust.ca.as_ref(),
             trusted: tls::authority::fingerprints(bundle),
@@ -69,7 +78,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    pub(super) fn report(&self) -> RebuildReport {
+    /// `knows_stores` is false while no agent lists the object stores.
+    pub(super) fn report(&self, knows_stores: bool) -> RebuildReport {
         let base = RebuildReport { configured: self.spec.include_ca, ..RebuildReport::default() };
         let off_host = !self.spec.stores.is_empty();
         match self.complete_destination() {
@@ -83,6 +93,25 @@ impl<'a> Evidence<'a> {
                 };
                 RebuildReport { ready: true, off_host, summary, ..base }
             }
+            Err(_) if off_host && !knows_stores && self.lasting_fault().is_none() => {
+                let stores = self.destinations();
+                let kits = self
+                    .kits
+                    .iter()
+                    .filter(|it| it.2.stamp.is_some() && stores.iter().any(|to| to == it.1));
+                let last = kits.map(|it| it.2.checked_ms).max().map(|at_ms| {
+                    let at = UNIX_EPOCH + Duration::from_millis(at_ms);
+                    format!(
+                        "; the rebuild kit was last checked at {}",
+                        humantime::format_rfc3339_seconds(at)
+                    )
+                });
+                let summary = format!(
+                    "cannot check now whether a rebuild is possible{}",
+                    last.unwrap_or_default()
+                );
+                RebuildReport { summary, remedy: Some(NO_LEADER.to_owned()), ..base }
+            }
             Err((cause, remedy)) => RebuildReport {
                 summary: format!("not ready for the loss of all hosts: {cause}"),
                 remedy: Some(remedy.to_owned()),
@@ -92,11 +121,12 @@ impl<'a> Evidence<'a> {
     }
 
     /// The workstation sends the CA after an apply, so a missing one is expected while `is_busy`.
-    pub(super) fn warnings(&self, uploads: &[UploadReport], is_busy: bool) -> Vec<String> {
+    pub(super) fn warnings(&self, uploads: &[UploadReport], is_busy: bool) -> Vec<Problem> {
+        let not_ready = |text: &str| Problem::of_cluster(ProblemCode::RebuildNotReady, text);
         let ca = self.ca_fault().filter(|_| self.spec.include_ca && !is_busy);
-        let mut warnings = Vec::from_iter(ca.map(|cause| format!("{cause}. {SEND_CA}")));
+        let mut warnings = Vec::from_iter(ca.map(|cause| not_ready(cause).advising(SEND_CA)));
         if self.spec.include_ca && self.destinations().is_empty() {
-            warnings.push(format!("{ON_HOSTS}. {MOUNT}"));
+            warnings.push(not_ready(ON_HOSTS).advising(MOUNT));
         }
         for (host, to, kit) in &self.kits {
             let is_covered = |it: &UploadReport| {
@@ -104,27 +134,39 @@ impl<'a> Evidence<'a> {
             };
             if let Some(why) = kit.failure.as_ref().filter(|_| !uploads.iter().any(is_covered)) {
                 let host = if host.is_empty() { "this host" } else { host };
-                warnings.push(format!(
-                    "{host} cannot store the rebuild kit with the backups in {to}: {why}"
-                ));
+                let text =
+                    format!("{host} cannot store the rebuild kit with the backups in {to}: {why}");
+                warnings.push(Problem {
+                    subject: Subject::Destination((*to).to_owned()),
+                    ..not_ready(&text)
+                });
             }
         }
         warnings
     }
 
-    /// Names the destinations that have everything, or else a cause and its remedy.
-    fn complete_destination(&self) -> Result<String, (String, &'static str)> {
+    /// A cause that does not depend on a listing, and its remedy.
+    fn lasting_fault(&self) -> Option<(String, &'static str)> {
+        if self.is_replaced {
+            return Some((
+                "a rebuild would use the cluster that replaced this one".to_owned(),
+                REPLACED,
+            ));
+        }
         if !self.spec.include_ca {
             let cause = if self.spec.stores.is_empty() {
                 "off-host backups are not set up"
             } else {
                 "the backups do not include the CA"
             };
-            return Err((format!("{cause} (see `backup setup`)"), SET_UP));
+            return Some((format!("{cause} (see `backup setup`)"), SET_UP));
         }
-        if let Some(cause) = self.ca_fault() {
-            return Err((cause.to_owned(), SEND_CA));
-        }
+        self.ca_fault().map(|cause| (cause.to_owned(), SEND_CA))
+    }
+
+    /// Names the destinations that have everything, or else a cause and its remedy.
+    fn complete_destination(&self) -> Result<String, (String, &'static str)> {
+        self.lasting_fault().map_or(Ok(()), Err)?;
         let all = self.destinations();
         if all.is_empty() {
             return Err((ON_HOSTS.to_owned(), MOUNT));
@@ -227,8 +269,11 @@ mod tests {
                 epoch: 1,
                 kits: vec![("h", "s3://b", &kit)],
                 listings: &[],
+                is_replaced: false,
             };
-            let report = evidence.report();
+            let is_unchecked = evidence.report(false).summary.starts_with("cannot check now");
+            assert_eq!(is_unchecked, evidence.ca_fault().is_none(), "{cause}");
+            let report = evidence.report(true);
             assert!(!report.ready && report.summary.contains(cause), "{report:?}");
             assert_eq!(evidence.warnings(&[], false).len(), warnings, "{cause}");
         }

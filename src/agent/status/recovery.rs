@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use control::ControlState;
+use host::problem::{Problem, ProblemCode};
 use lineage::Loss;
 use plan::Observation;
 use spec::{ClusterSpec, RecoveryMode};
@@ -18,23 +19,21 @@ use crate::{
 /// How long `status` warns about a recovery's possible data loss.
 const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Precedes the recovery's ID at the end of that warning.
-pub(super) const SEE_REPORT: &str = ". See `etcd-manager report ";
-
 /// A note about a recovery that is in progress or needed.
 pub(super) fn recovery_note(
     state: &ControlState,
     spec: &ClusterSpec,
     observation: &Observation,
     now_ms: u64,
-) -> Option<String> {
+) -> Option<Problem> {
     if let Some(recovery) = &state.recovery {
         let last =
             recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
         let (id, phase) = (recovery.id, recovery.phase.as_str());
-        return Some(format!(
+        let text = format!(
             "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
-        ));
+        );
+        return Some(Problem::of_cluster(ProblemCode::RecoveryRunning, text));
     }
     let voters = quorum_loss::voters(state);
     if spec.recovery.mode == RecoveryMode::Off || !state.stopped().is_empty() {
@@ -42,26 +41,31 @@ pub(super) fn recovery_note(
     }
     let grounds = quorum_loss::grounds(&voters, observation)?;
     let mode = spec.auto_recovery_obstacle().map_or(spec.recovery.mode, |_| RecoveryMode::Ask);
-    let then = match mode {
-        RecoveryMode::Auto if grounds.lost.len() == grounds.voters => NO_AUTOMATIC_RESTORE,
+    let needed =
+        |more: &str| Problem::of_cluster(ProblemCode::RecoveryNeeded, format!("{grounds}{more}"));
+    Some(match mode {
+        RecoveryMode::Auto if grounds.lost.len() == grounds.voters => {
+            needed("").advising(NO_AUTOMATIC_RESTORE)
+        }
         RecoveryMode::Auto if grounds.depends_on_unreachable && spec.recovery.fence.is_none() => {
-            "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
+            needed("").advising(
+                "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`",
+            )
         }
         RecoveryMode::Auto => {
             match quorum_loss::may_begin(&spec.recovery, &state.recoveries, now_ms) {
-                Ok(()) => "automatic recovery is enabled",
-                Err(why_not) => return Some(format!("{grounds}; {why_not}")),
+                Ok(()) => needed("; automatic recovery is enabled"),
+                Err(why_not) => needed(&format!("; {why_not}")),
             }
         }
         RecoveryMode::Ask | RecoveryMode::Off => {
-            "run `etcd-manager recover --dry-run` to see the options"
+            needed("").advising("run `etcd-manager recover --dry-run` to see the options")
         }
-    };
-    Some(format!("{grounds}; {then}"))
+    })
 }
 
 /// A warning if a recent recovery may have lost data, and no restore has replaced the data since.
-pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
+pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<Problem> {
     let last = state.recoveries.iter().rfind(|it| it.phase.has_opened());
     let last = last.filter(|it| !it.request.restores())?;
     let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
@@ -73,14 +77,9 @@ pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> 
     };
     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
     let id = last.id;
-    Some(format!(
-        "recovery {id} finished at {at}; {loss}. This warning clears after 24 hours{SEE_REPORT}{id}`"
-    ))
-}
-
-/// Whether `warning` comes from [`loss_warning`]. The status document has no codes for warnings.
-pub(super) fn is_loss_warning(warning: &str) -> bool {
-    warning.contains(SEE_REPORT)
+    let text = format!("recovery {id} finished at {at}; {loss}");
+    let remedy = format!("this warning clears after 24 hours. See `etcd-manager report {id}`");
+    Some(Problem::of_cluster(ProblemCode::PossibleDataLoss, text).advising(remedy))
 }
 
 /// `None` if it is certain that nothing was lost.

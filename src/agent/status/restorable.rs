@@ -2,6 +2,7 @@
 
 use backup::{BackupId, Catalog};
 use control::BackupRecord;
+use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy};
 
 use crate::status::{BackupReport, RestorableReport};
 
@@ -14,7 +15,7 @@ pub(crate) fn add_restorable(
     catalog: &Catalog,
     recorded: i64,
     is_complete: bool,
-) -> Vec<String> {
+) -> Vec<Problem> {
     let range = catalog.ranges().pop();
     report.restorable = range.map(|range| RestorableReport {
         epoch: range.first.epoch,
@@ -30,20 +31,23 @@ pub(crate) fn add_restorable(
     });
     report.recorded_ms.take_if(|_| !is_claim_met);
     let scope = if is_complete { "" } else { " from the reachable hosts and stores" };
-    let advice = "Run `etcd-manager backup create`";
+    let damaged = |text: String| {
+        let create = Remedy::run("run", AdvisedCommand::CreateBackup);
+        Problem::of_cluster(ProblemCode::BackupDamaged, text).with_remedy(create)
+    };
     let mut warnings = Vec::new();
     let last = catalog.last_recorded().map(|last| (last.epoch, last.revision));
     match (restorable_to, last) {
         (Some(restorable_to), Some(last)) if last > restorable_to => warnings.push(format!(
-            "revision {} was recorded, but only revision {} can be restored{scope}: files are missing or damaged. {advice}",
+            "revision {} was recorded, but only revision {} can be restored{scope}: files are missing or damaged",
             last.1, restorable_to.1
         )),
         (None, _) if latest.is_some() => {
-            warnings.push(format!("no backup can be restored{scope}. {advice}"));
+            warnings.push(format!("no backup can be restored{scope}"));
         }
         _ => {}
     }
-    let Some(latest) = latest else { return warnings };
+    let Some(latest) = latest else { return warnings.into_iter().map(damaged).collect() };
     for source in catalog.sources() {
         let copy = source.inventory.backups.iter().find(|backup| backup.id == latest);
         let damage = copy.and_then(|copy| copy.manifest.as_ref().err().or(copy.fault.as_ref()));
@@ -54,8 +58,7 @@ pub(crate) fn add_restorable(
     if is_complete && catalog.routes().iter().all(|route| route.manifest.id != latest) {
         report.verified.take_if(|verified| Some(&*verified) == report.id.as_ref());
         report.verification_level.take_if(|_| report.verified.is_none());
-        warnings
-            .extend(restorable_to.map(|_| format!("backup {latest} has no intact copy. {advice}")));
+        warnings.extend(restorable_to.map(|_| format!("backup {latest} has no intact copy")));
     }
-    warnings
+    warnings.into_iter().map(damaged).collect()
 }

@@ -1,7 +1,11 @@
 //! The warnings of `status` about database size and the space quota. Pure.
 
 use base::shown_bytes;
-use host::{MemberReport, reports_full_quota};
+use host::{
+    MemberReport,
+    problem::{Problem, ProblemCode},
+    reports_full_quota,
+};
 
 use crate::status::StatusReport;
 
@@ -53,7 +57,7 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
 }
 
 /// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
-pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
+pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<Problem> {
     let free_space = if members.iter().any(|member| reports_full_quota(&member.errors)) {
         let (cause, command) = if is_below_quota(members) {
             ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
@@ -67,14 +71,15 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         } else {
             format!("Run `etcd-manager {command}` (docs/guides/repair/full-quota.md)")
         };
-        Some(format!("{cause}, so the cluster rejects writes. {then}. {USAGE}"))
+        let text = format!("{cause}, so the cluster rejects writes");
+        Some(Problem::of_cluster(ProblemCode::QuotaFull, text).advising(format!("{then}. {USAGE}")))
     } else {
         near(members).or_else(|| soon(members))
     };
     free_space.into_iter().chain(uncompacted(members)).collect()
 }
 
-fn near(members: &[MemberReport]) -> Option<String> {
+fn near(members: &[MemberReport]) -> Option<Problem> {
     let shares = members.iter().filter_map(|member| {
         let quota = member.quota_bytes.filter(|quota| *quota > 0)?;
         let bytes = member.db_bytes?;
@@ -88,35 +93,31 @@ fn near(members: &[MemberReport]) -> Option<String> {
         "Run `etcd-manager defrag` to reclaim the unused space"
     };
     (share >= NEAR).then(|| {
-        format!(
-            "{}: the database is {} of its {} quota ({} in use). Writes fail at the quota. {remedy}. {USAGE} (docs/guides/repair/full-quota.md)",
-            member.name,
-            shown_bytes(bytes),
-            shown_bytes(quota),
-            shown_bytes(in_use)
-        )
+        let [bytes, quota, in_use] = [bytes, quota, in_use].map(shown_bytes);
+        let text = format!("the database is {bytes} of its {quota} quota ({in_use} in use). Writes fail at the quota");
+        Problem::of_node(ProblemCode::QuotaNearlyFull, &member.name, text)
+            .advising(format!("{remedy}. {USAGE} (docs/guides/repair/full-quota.md)"))
     })
 }
 
-fn soon(members: &[MemberReport]) -> Option<String> {
+fn soon(members: &[MemberReport]) -> Option<Problem> {
     let times = members.iter().filter_map(|member| Some((member.quota_full_s?, member)));
     let (left, member) = times.min_by_key(|(left, _)| *left)?;
     (left <= SOON_S).then(|| {
         let (days, hours) = (left / 86_400, left / 3600);
         let left = if days > 1 { format!("{days} days") } else { format!("{hours} hours") };
-        format!(
-            "{}: at the last day's growth rate, the space quota will be full in {left}. {USAGE} (docs/guides/repair/full-quota.md)",
-            member.name
-        )
+        let text = format!("at the last day's growth rate, the space quota will be full in {left}");
+        Problem::of_node(ProblemCode::QuotaNearlyFull, &member.name, text)
+            .advising(format!("{USAGE} (docs/guides/repair/full-quota.md)"))
     })
 }
 
-fn uncompacted(members: &[MemberReport]) -> Option<String> {
+fn uncompacted(members: &[MemberReport]) -> Option<Problem> {
     let kept = members.iter().filter_map(|member| member.uncompacted).max();
     let kept = kept.filter(|kept| *kept >= REVISIONS_MIN)?;
-    Some(format!(
-        "no compaction for a day; {kept} revisions are retained. Set `auto-compaction-retention` in the spec, or compact regularly from a client"
-    ))
+    let text = format!("no compaction for a day; {kept} revisions are retained");
+    let remedy = "set `auto-compaction-retention` in the spec, or compact regularly from a client";
+    Some(Problem::of_cluster(ProblemCode::NoCompaction, text).advising(remedy))
 }
 
 #[cfg(test)]
@@ -126,6 +127,10 @@ mod tests {
     use super::*;
 
     const GIB: u64 = 1 << 30;
+
+    fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
+        super::space_warnings(members, is_automatic).iter().map(Problem::to_string).collect()
+    }
 
     #[test]
     fn each_problem_is_reported_once_for_the_worst_member() {

@@ -3,13 +3,15 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use base::shown_bytes;
-use host::MemberReport;
+use host::{
+    MemberReport,
+    problem::{Problem, ProblemCode, Severity, capitalised},
+};
 
 use crate::status::{
     Advice, BackupReport, LEGACY_NO_QUORUM_NOTE, StatusReport, UnconfirmedRestartReport,
     layout::{Page, Tone, WIDTH, duration, printable},
-    problems::{Problems, certificate_warnings, host_of},
-    reachability::host_problem,
+    problems::host_of,
     space::is_quota_full,
 };
 
@@ -37,28 +39,22 @@ pub struct StatusView {
     pub file_option: Option<String>,
     /// The other options that it needs, such as `--agent`.
     pub options: Vec<String>,
+    /// The user with which this operator reaches the hosts, if it is known.
+    pub ssh_user: Option<String>,
 }
 
 impl StatusView {
     /// The next step with which `status` ends.
     #[must_use]
     pub fn next_step(&self, report: &StatusReport) -> Option<Advice> {
-        let advice = report.advice.clone().or_else(|| default_advice(report, &report.problems()));
-        advice.map(|advice| self.present(&advice))
+        report.next_step().map(|advice| self.present(&advice))
     }
 
     /// Punctuates the text and completes the command.
     fn present(&self, advice: &Advice) -> Advice {
-        // A command that needs the operator's decision is only in the text, at its end.
-        let conditional = || advice.text.strip_suffix('`')?.rsplit_once(" `");
-        let (text, command) = match (&advice.command, conditional()) {
-            (Some(command), _) => (format!("{}:", advice.text), Some(command.as_str())),
-            (None, Some((text, command))) if command.starts_with("etcd-manager ") => {
-                (format!("{text}:"), Some(command))
-            }
-            (None, _) => (format!("{}.", advice.text), None),
-        };
-        Advice { text, command: command.map(|command| self.with_options(command)) }
+        let end = if advice.command.is_some() { ':' } else { '.' };
+        let command = advice.command.as_ref().map(|command| self.with_options(command));
+        Advice { text: format!("{}{end}", advice.text), command }
     }
 
     /// Adds the options that direct a suggested command at the same cluster.
@@ -69,7 +65,11 @@ impl StatusView {
         let options = self.file_option.iter().filter(|_| !has_file).chain(&self.options);
         let is_new =
             |option: &&String| !words.contains(&option.split(' ').next().unwrap_or_default());
-        options.filter(is_new).fold(command.to_owned(), |all, it| all + " " + it)
+        let command = match command.strip_suffix(" --ssh root").zip(self.ssh_user.as_ref()) {
+            Some((start, user)) => format!("{start} --ssh {}", base::shell::word(user)),
+            None => command.to_owned(),
+        };
+        options.filter(is_new).fold(command, |all, it| all + " " + it)
     }
 }
 
@@ -78,11 +78,12 @@ impl StatusView {
 pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
     let width = if view.is_wide { usize::MAX } else { view.width.unwrap_or(WIDTH) };
     let mut page = Page::new(width, view.has_colour);
+    let next = view.next_step(report);
     // An unmanaged cluster, a cloned machine, or a removed host.
-    if let Some(advice) = &report.advice
+    if let Some(advice) = next.as_ref().filter(|_| report.advice.is_some())
         && (report.members.is_empty() || report.removed)
     {
-        add_advice(&mut page, None, advice, view);
+        add_advice(&mut page, None, advice);
         return page.finish();
     }
     add_summary(&mut page, report, view);
@@ -93,42 +94,20 @@ pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
     for member in report.members.iter().filter(|member| view.members.contains(&member.name)) {
         add_details(&mut page, member);
     }
-    let problems = if view.is_wide { everything(report) } else { Problems::of(report) };
-    add_problems(&mut page, &problems);
-    if let Some(advice) = report.advice.clone().or_else(|| default_advice(report, &problems)) {
+    add_problems(&mut page, report, view);
+    if let Some(advice) = &next {
         page.gap();
-        add_advice(&mut page, Some("Next:"), &advice, view);
+        add_advice(&mut page, Some("Next:"), advice);
     }
     format!("{}\n", page.finish().trim_end())
 }
 
-/// The next step if the agent names none.
-fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> {
-    if report.cluster.is_empty() {
-        let text = "to take over a running cluster, use `etcd-manager adopt`. To get a lost one back, use `etcd-manager restore`. To create an empty one";
-        return report.destroyed.is_none().then(|| Advice::run(text, "apply"));
-    }
-    if report.goal.is_some() || (report.rebuilding.is_some() && problems.agents.is_empty()) {
-        return Some(Advice::run("follow the change in progress", "events --since 5m --follow"));
-    }
-    if report.paused.is_some() {
-        return Some(Advice::run("to allow changes again", "resume"));
-    }
-    if report.awaits_restore && problems.agents.is_empty() {
-        let text = "let the `migrate` or `restore` that created the cluster finish. If it has exited, run it again";
-        return Some(Advice::manual(text));
-    }
-    problems.needs_diagnosis().then(|| Advice::run("check the hosts for the cause", "doctor"))
-}
-
-fn add_advice(page: &mut Page, label: Option<&str>, advice: &Advice, view: &StatusView) {
-    let Advice { text, command } = view.present(advice);
+fn add_advice(page: &mut Page, label: Option<&str>, advice: &Advice) {
     match label {
-        Some(label) => page.labelled(label, Tone::Strong, &text),
-        None => page.paragraph(&text, Tone::Plain),
+        Some(label) => page.labelled(label, Tone::Strong, &advice.text),
+        None => page.paragraph(&advice.text, Tone::Plain),
     }
-    let Some(command) = command else { return };
-    page.command(&command);
+    advice.command.iter().for_each(|command| page.command(command));
 }
 
 fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
@@ -136,13 +115,15 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
         page.paragraph(&without_cluster(report), Tone::Plain);
         return;
     }
-    let tone = if report.quorum.tolerance < 0 || is_quota_full(report) {
-        Tone::Bad
-    } else if report.converged {
-        Tone::Good
-    } else {
-        Tone::Warning
-    };
+    let problems = report.problems();
+    let tone =
+        if is_quota_full(report) || problems.iter().any(|it| it.severity == Severity::Critical) {
+            Tone::Bad
+        } else if report.converged && !problems.iter().any(Problem::is_failure) {
+            Tone::Good
+        } else {
+            Tone::Warning
+        };
     page.paragraph(&heading(report, view), tone);
     for point in &report.weak_points {
         page.labelled("note:", Tone::Plain, &point.text);
@@ -156,52 +137,64 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
         lines.push(format!("the last change was rolled back: {}", last.reason));
     }
     lines.extend(report.unconfirmed_restarts.iter().map(unconfirmed_line));
-    lines.extend(report.backup.iter().flat_map(backup_lines));
+    lines.extend(report.backup.iter().flat_map(|it| backup_lines(it, report.lacks_leader_agent())));
     lines.extend(report.builds.clone());
     for line in lines {
         page.paragraph(&line, Tone::Plain);
     }
 }
 
-fn add_problems(page: &mut Page, problems: &Problems) {
+fn add_problems(page: &mut Page, report: &StatusReport, view: &StatusView) {
+    let all = if view.is_wide { report.problems() } else { report.shown_problems() };
+    let (mut notes, problems): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|it| it.severity == Severity::Note);
+    if view.is_wide {
+        // `notes` also has those that a problem explains.
+        let is_listed = |note: &str| {
+            note == LEGACY_NO_QUORUM_NOTE || problems.iter().any(|it| it.to_string() == note)
+        };
+        let rest = report.notes.iter().filter(|note| !is_listed(note));
+        notes = rest.map(|note| Problem::of_cluster(ProblemCode::Drift, note)).collect();
+    }
+    let next = report.next_step();
+    let add_remedy = |page: &mut Page, problem: &Problem| {
+        let Some(remedy) = own_remedy(problem, next.as_ref()) else { return };
+        let Advice { text, command } = view.present(&remedy);
+        page.labelled(" ", Tone::Plain, &capitalised(&text));
+        command.iter().for_each(|command| page.command(command));
+    };
     page.gap();
-    for problem in problems.agents.iter().chain(&problems.members) {
-        page.labelled("problem:", Tone::Bad, problem);
+    for problem in &problems {
+        let (label, tone) = if problem.is_failure() {
+            ("problem:", Tone::Bad)
+        } else {
+            ("warning:", Tone::Warning)
+        };
+        page.labelled(label, tone, &format!("{} [{}]", problem.text, problem.code));
+        add_remedy(page, problem);
     }
-    for warning in &problems.warnings {
-        page.labelled("warning:", Tone::Warning, warning);
-    }
-    if !problems.differences.is_empty() {
+    if !notes.is_empty() {
         page.gap();
         page.line("Differences from the spec:");
     }
-    for note in &problems.differences {
-        page.labelled("-", Tone::Plain, note);
+    for note in &notes {
+        page.labelled("-", Tone::Plain, &note.text);
+        add_remedy(page, note);
     }
 }
 
-/// All problems in the document, including the repetitions.
-fn everything(report: &StatusReport) -> Problems {
-    let unknown = "reason unknown";
-    let agents = report.hosts.iter().filter(|host| !host.answers);
-    let agents = agents.map(|host| host_problem(report, host, ""));
-    let members = report.members.iter().filter(|member| member.health != "healthy").map(|member| {
-        let exit = super::problems::relevant_exit(member).filter(|exit| exit.cause != "stopped");
-        let exit = exit.map(|exit| format!("; last exit: {} ({})", exit.text, exit.remedy));
-        let reason = member.reason.as_deref().unwrap_or(unknown);
-        format!("{}: {reason}{}", member.name, exit.unwrap_or_default())
-    });
-    Problems {
-        agents: agents.chain(report.control_fault().map(str::to_owned)).collect(),
-        members: members.collect(),
-        warnings: all_warnings(report),
-        differences: report
-            .notes
-            .iter()
-            .filter(|it| it.as_str() != LEGACY_NO_QUORUM_NOTE)
-            .cloned()
-            .collect(),
+/// The problem's remedy, unless the output ends with it anyway.
+fn own_remedy(problem: &Problem, next: Option<&Advice>) -> Option<Advice> {
+    let mut own = problem.remedy.as_ref().map(Advice::apart).filter(|own| Some(own) != next)?;
+    // The planner's remedies are prose. Their clauses end at the first mention of the next command.
+    let is_planners =
+        problem.severity == Severity::Note || problem.code == ProblemCode::MemberUnhealthy;
+    let verb = next.and_then(|it| it.command.as_ref()?.split(' ').nth(1)).filter(|_| is_planners);
+    if let Some(mention) = verb.map(|verb| format!("`etcd-manager {verb}")) {
+        let clauses = own.text.split("; ").take_while(|clause| !clause.contains(&mention));
+        own.text = clauses.collect::<Vec<_>>().join("; ");
     }
+    Some(own).filter(|it| !it.text.is_empty())
 }
 
 fn add_table(page: &mut Page, members: &[MemberReport], view: &StatusView) {
@@ -308,13 +301,6 @@ fn unconfirmed_line(unconfirmed: &UnconfirmedRestartReport) -> String {
     )
 }
 
-/// The certificate warnings, each with its owner, followed by all other warnings.
-pub(crate) fn all_warnings(report: &StatusReport) -> Vec<String> {
-    let certificates = certificate_warnings(report).into_iter();
-    let certificates = certificates.map(|(owner, warning)| format!("{owner}: {warning}"));
-    certificates.chain(report.warnings.iter().cloned()).collect()
-}
-
 fn without_cluster(report: &StatusReport) -> String {
     let Some(destroyed) = &report.destroyed else { return "no cluster yet".to_owned() };
     let at = UNIX_EPOCH + Duration::from_millis(destroyed.at_ms);
@@ -367,7 +353,7 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
 }
 
 /// The lines about backups and uploads. The backup's ID includes its time.
-fn backup_lines(backup: &BackupReport) -> Vec<String> {
+fn backup_lines(backup: &BackupReport, lacks_leader: bool) -> Vec<String> {
     let Some(id) = &backup.id else { return Vec::new() };
     let level = backup.verification_level.unwrap_or_default();
     let mut line = match &backup.verified {
@@ -390,7 +376,9 @@ fn backup_lines(backup: &BackupReport) -> Vec<String> {
             let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
             format!("backup {id} and writes until {at}")
         });
-        let has = has.as_deref().unwrap_or("no confirmed upload");
+        let unknown =
+            if lacks_leader { "not checked while no agent leads" } else { "no confirmed upload" };
+        let has = has.as_deref().unwrap_or(unknown);
         line.push_str(&format!("\n{}: {has}", store.url));
         line.extend(store.progress.as_ref().map(|progress| format!("; uploading {progress}")));
         line.extend(store.deletion_denied.then(|| format!("; {}", bucket::Caveat::DeletionDenied)));

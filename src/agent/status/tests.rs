@@ -1,6 +1,9 @@
 //! Checks the status document against its reference page, and the table of an unhealthy cluster.
 
-use host::LastExit;
+use host::{
+    LastExit,
+    problem::{AdvisedCommand, ProblemCode},
+};
 
 use super::*;
 
@@ -125,6 +128,8 @@ pub(crate) fn report() -> StatusReport {
         unmanaged: Vec::new(),
         client_certificates: Vec::new(),
         advice: None,
+        problems: None,
+        next: None,
         spec_revision: 1,
         spec_source: None,
         converged: false,
@@ -205,6 +210,8 @@ fn no_field_is_documented_that_is_not_there() {
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
         maintenance: vec![String::new()],
+        problems: Some(report().problems()),
+        next: advice::fallback(&report()),
         members: vec![member("n1"), MemberReport { non_voting: true, ..fallen() }],
         weak_points: spec::weak_points(
             &[spec::Placement { node: "n1", host: "h1", zone: Some("a") }],
@@ -246,12 +253,11 @@ fn a_lost_control_quorum_is_recognised_by_its_field_or_the_note_of_older_agents(
 #[test]
 fn a_drain_names_its_end_and_warns_after_an_hour() {
     let held = control::Drain { host: "10.0.34.15".to_owned(), ..control::Drain::default() };
-    for (now_ms, warnings) in [(3_599_000, 0), (3_600_000, 1)] {
-        let mut report = StatusReport { warnings: Vec::new(), advice: None, ..healthy() };
-        drain::add(&mut report, &held, now_ms);
-        assert_eq!(report.warnings.len(), warnings);
-        assert!(shown(&report).contains("etcd-manager undrain 10.0.34.15"));
-    }
+    assert!(
+        drain::overdue(&held, 3_599_000).is_none() && drain::overdue(&held, 3_600_000).is_some()
+    );
+    let report = StatusReport { next: drain::end_later(&healthy(), &held), ..healthy() };
+    assert!(shown(&report).contains("etcd-manager undrain 10.0.34.15"));
 }
 
 #[test]
@@ -309,7 +315,7 @@ fn two_hosts_down() -> StatusReport {
     }
     report.converged = false;
     report.quorum = QuorumReport { voters: 3, healthy: 1, tolerance: -1 };
-    report.advice = Some(reachability::without_control_group(&report));
+    report.advice = Some(Advice::from(&reachability::without_control_group(&report)));
     report
 }
 
@@ -341,17 +347,51 @@ n3      10.0.34.17  running  follower  healthy  20.0 KiB  3.5.1    1
     assert!(shown(&report).ends_with(expected), "{}", shown(&report));
 }
 
-#[test]
-fn a_finished_recovery_or_adoption_is_no_reason_to_run_doctor() {
+fn with_findings(findings: Vec<Problem>) -> StatusReport {
     let mut report = healthy();
-    report.warnings = vec![format!("recovery 1 lost revision 7{}1`", recovery::SEE_REPORT)];
-    let text = shown(&report);
-    assert!(text.contains("lost revision 7") && !text.contains("doctor"), "{text}");
-    report.warnings.push(format!("{}: n1", warnings::ADOPTED));
-    report.warnings.push(format!("{}: n1", warnings::TLS_TRANSITION));
-    assert!(!shown(&report).contains("doctor"), "{}", shown(&report));
-    report.warnings.push("n1: low disk space".to_owned());
-    assert!(shown(&report).ends_with("\n  etcd-manager doctor\n"), "{}", shown(&report));
+    legacy::write_findings(&mut report, &findings);
+    StatusReport { problems: Some(problems::complete(&report, findings)), ..report }
+}
+
+#[test]
+fn doctor_is_advised_only_for_a_warning_without_a_remedy() {
+    let warning = Problem::of_cluster(ProblemCode::BackupOverdue, "it is late");
+    let text = shown(&with_findings(vec![warning.clone()]));
+    assert!(text.ends_with("\n  etcd-manager doctor\n"), "{text}");
+    let warning = warning.with_remedy(Remedy::run("run", AdvisedCommand::CreateBackup));
+    let text = shown(&with_findings(vec![warning]));
+    let end = "warning: it is late [backup-overdue]\n  Run:\n  etcd-manager backup create\n";
+    assert!(text.ends_with(end), "{text}");
+}
+
+#[test]
+fn a_failing_task_is_a_warning_in_every_view_whatever_its_words() {
+    let text = "cannot write /backup/audit.log";
+    let report = with_findings(vec![Problem::of_own_host(ProblemCode::TaskFailing, text)]);
+    assert_eq!(report.warnings, [text]);
+    for is_wide in [false, true] {
+        let view = table::StatusView { is_wide, ..table::StatusView::default() };
+        let page = table::status_table(&report, &view);
+        assert!(
+            page.contains(&format!("warning: {text}")) && !page.contains("Differences"),
+            "{page}"
+        );
+    }
+    let findings = crate::doctor::cluster_findings(&report);
+    let finding = findings.iter().find(|it| it.text == text).unwrap();
+    assert_eq!(finding.check, crate::doctor::Check::Cluster);
+}
+
+#[test]
+fn the_codes_that_commands_need_are_recovered_from_an_older_agents_text() {
+    let leaving = format!("the agent on h {}", legacy::HOST_IS_LEAVING);
+    let report = with_findings(vec![
+        Problem::new(ProblemCode::HostLeaving, host::problem::Subject::Host("h".into()), leaving),
+        Problem::of_cluster(ProblemCode::AgentBehind, crate::STATE_IS_BEHIND),
+        Problem::of_cluster(ProblemCode::ChangePending, "start n1: it is down"),
+        Problem::of_node(ProblemCode::ChangeWaiting, "n1", "it starts").advising("wait"),
+    ]);
+    assert_eq!(StatusReport { problems: None, ..report.clone() }.problems(), report.problems());
 }
 
 #[test]
@@ -395,10 +435,10 @@ n1      10.0.34.15  running  leader  healthy  20.0 KiB  3.5.1    1
 n2      10.0.34.16  unknown  -       unknown  -         -        -
 n3      10.0.34.17  unknown  -       unknown  -         -        -
 
-problem: agent on 10.0.34.16 (n2) is unreachable: timed out
-problem: agent on 10.0.34.17 (n3) is unreachable: timed out
 problem: this agent cannot reach a majority, so nothing can be changed. Nodes
-  keep running, and are restarted if they crash
+  keep running, and are restarted if they crash [agents-lack-quorum]
+problem: agent on 10.0.34.16 (n2) is unreachable: timed out [agent-unreachable]
+problem: agent on 10.0.34.17 (n3) is unreachable: timed out [agent-unreachable]
 
 Next: bring back or reconnect the unreachable hosts and start their agents;
   `etcd-manager apply` enrols a reinstalled host. Only if they are permanently
@@ -426,11 +466,12 @@ MEMBER  HOST       STATE        ROLE    HEALTH     DB SIZE   VERSION  RESTARTS
 n1      127.0.0.1  running      leader  healthy    20.0 KiB  3.5.1    1
 n2      127.0.0.1  backing-off  -       unhealthy  20.0 KiB  3.5.1    1
 
-problem: agent on 10.0.34.15 is unreachable: timed out
+problem: agent on 10.0.34.15 is unreachable: timed out [agent-unreachable]
 problem: n2: it ended; starts again; last exit: killed by a signal from outside:
-  signal 9 (SIGKILL); find out who sent the signal
+  signal 9 (SIGKILL) [member-unhealthy]
+  Find out who sent the signal.
 warning: n1, n2, agent on 10.0.34.15: /pki/peer.pem expires in 7 days
-warning: n2 was restarted 3 times
+  [certificate-warning]
 
 Next: to allow changes again:
   etcd-manager resume
@@ -456,14 +497,17 @@ fn the_next_command_finds_the_same_cluster() {
     let view = table::StatusView {
         file_option: Some("--file prod.toml".to_owned()),
         options: vec!["--agent h:1".to_owned()],
+        ssh_user: Some("admin".to_owned()),
         ..table::StatusView::default()
     };
     for (advised, printed) in [
         ("start", "start --file prod.toml --agent h:1"),
+        ("member move --ssh root", "member move --ssh admin --file prod.toml --agent h:1"),
         ("apply /a.toml", "apply /a.toml --agent h:1"),
         ("status --agent i:1", "status --agent i:1 --file prod.toml"),
     ] {
-        let report = StatusReport { advice: Some(Advice::run("do it", advised)), ..healthy() };
+        let command = AdvisedCommand::Received(advised.split(' ').map(str::to_owned).collect());
+        let report = StatusReport { next: Some(Remedy::run("do it", command)), ..healthy() };
         let text = table::status_table(&report, &view);
         assert!(text.ends_with(&format!("\n  etcd-manager {printed}\n")), "{text}");
     }

@@ -1,47 +1,39 @@
-//! The status of a host whose members outlived the agent's state.
+//! The status of a host whose members outlived the agent's state. Pure.
 
 use std::collections::BTreeSet;
 
 use control::ControlState;
-use futures::future::join_all;
-use host::{FoundMember, Orphans};
-use plan::{DataDir, Fact, Member, NodeObservation, Observation, Process};
-use spec::host_and_port;
-
-use crate::{
-    cluster::AgentContext,
-    group::connection::Target,
-    hosts::HostAnswer,
-    status::{Advice, StatusReport},
+use host::{
+    FoundMember, Orphans,
+    problem::{AdvisedCommand, Problem, ProblemCode, Remedy},
 };
+use plan::{DataDir, Fact, Member, NodeObservation, Observation, Process};
 
-/// Fills the report if this host has members of a cluster that is missing from the control state.
-/// Returns whether it has.
-pub(super) async fn describe(
-    cluster: &AgentContext,
-    state: &ControlState,
+use crate::{hosts::HostAnswer, status::StatusReport};
+
+pub(super) fn warnings(orphans: &Orphans) -> Vec<Problem> {
+    let text = "its record is lost too, so it exits at the next write";
+    let warning = |name: &String| {
+        Problem::of_node(ProblemCode::MemberUnmanaged, name, text).advising("adopt the cluster now")
+    };
+    orphans.without_record.iter().map(warning).collect()
+}
+
+/// Fills the report, and returns the next step.
+pub(super) fn describe(
+    orphans: &Orphans,
+    host_with_state: Option<&str>,
     report: &mut StatusReport,
-) -> bool {
-    if state.lineage().is_some() || state.destroyed.is_some() {
-        return false;
-    }
-    let Orphans { names, running, without_record } = host::find_orphans(&cluster.host).await;
-    if names.is_empty() {
-        return false;
-    }
+) -> Remedy {
+    let Orphans { names, running, .. } = orphans;
     let serving = running.iter().find_map(|found| Some((found, found.members.as_ref().ok()?)));
     let condition = if serving.is_some() {
         "has a quorum and is serving"
     } else {
         "is not serving on this host"
     };
-    report.warnings.extend(without_record.iter().map(|name| {
-        format!(
-            "{name}: its record is lost too, so it exits at the next write. Adopt the cluster now"
-        )
-    }));
     let all_run = running.len() == names.len();
-    report.unmanaged = names.into_iter().collect();
+    report.unmanaged = names.iter().cloned().collect();
     let situation = format!(
         "this agent has lost its state, and does not manage {}. The cluster {condition}",
         report.unmanaged.join(", ")
@@ -56,27 +48,26 @@ pub(super) async fn describe(
     }
     let endpoint =
         serving.filter(|_| all_run).and_then(|(found, members)| client_url(found, members));
-    report.advice = Some(match (host_with_state(cluster, members).await, endpoint) {
-        (Some(host), _) => Advice::run(
+    match (host_with_state, endpoint) {
+        (Some(host), _) => Remedy::run(
             format!(
                 "{situation}. The agent on {host} still has the state, and a majority of agents admits this one automatically. If most have lost theirs, recover the control group on that host or from the workstation"
             ),
-            "control recover",
+            AdvisedCommand::RecoverControlGroup,
         ),
-        (None, Some(url)) => Advice::run(
+        (None, Some(url)) => Remedy::run(
             format!(
                 "{situation}. Adopt it again from the workstation that has its spec file; no member is restarted"
             ),
-            &format!("adopt cluster.toml --endpoints {url}"),
+            AdvisedCommand::Adopt { endpoint: Some(url.clone()) },
         ),
-        (None, None) => Advice::run(
+        (None, None) => Remedy::run(
             format!(
                 "{situation}. Adopt it again from the workstation that has its spec file; stopped members are started"
             ),
-            "adopt cluster.toml --stopped",
+            AdvisedCommand::Adopt { endpoint: None },
         ),
-    });
-    true
+    }
 }
 
 /// Marks the members on hosts whose agent has lost its state as unknown, and returns their names.
@@ -110,18 +101,4 @@ pub(super) fn mark_unknown(
 
 fn client_url<'a>(found: &FoundMember, members: &'a [Member]) -> Option<&'a String> {
     members.iter().find(|member| member.id.get() == found.ids.1)?.client_urls.first()
-}
-
-/// Another member's host whose agent still manages a cluster.
-async fn host_with_state(cluster: &AgentContext, members: &[Member]) -> Option<String> {
-    let group = cluster.group.as_ref()?;
-    let urls = members.iter().flat_map(|member| &member.peer_urls);
-    let hosts: BTreeSet<&str> = urls.filter_map(|url| Some(host_and_port(url)?.0)).collect();
-    let others = hosts.into_iter().filter(|host| *host != group.file.host);
-    let handshakes = others.map(|host| async move {
-        let address = format!("{host}:{}", group.file.listen.port());
-        let handshake = group.peers.handshake(Target { host, address: &address }).await.ok()?;
-        (!handshake.cluster.is_empty()).then_some(handshake.host)
-    });
-    join_all(handshakes).await.into_iter().flatten().next()
 }

@@ -1,10 +1,22 @@
-//! Warnings about member problems that could become an outage. Pure.
+//! Warnings about members, hosts and settings. Pure.
+
+use std::collections::BTreeSet;
 
 use base::shown_bytes;
-use host::MemberReport;
+use host::{
+    MemberReport,
+    problem::{Problem, ProblemCode, Subject},
+};
 use plan::{Action, Observation, Plan, Process};
 
-use crate::{hosts::HostAnswer, status::StatusReport};
+use crate::{
+    hosts::HostAnswer,
+    status::{
+        StatusReport,
+        facts::ClusterFacts,
+        legacy::{OF_AGENT, RESTARTED, THIN, of_sentences},
+    },
+};
 
 /// Warn below this much free disk space. The WAL grows by 64 MiB at a time.
 const FREE_MIN: u64 = 512 * 1024 * 1024;
@@ -13,10 +25,55 @@ const UNSOUND: [&str; 3] = ["3.5.0", "3.5.1", "3.5.2"];
 /// A node is flapping after this many restarts, if the last one is recent.
 const RESTARTS_MAX: u64 = 3;
 const RECENT_S: u64 = 3600;
-/// The start of the warning about a cluster that tolerates no further failure.
-pub(super) const THIN: &str = "one more failure will stop the cluster";
 
-pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
+/// The warnings about settings and certificates that do less than an operator would expect.
+pub(super) fn of_setup(cluster: &ClusterFacts) -> Vec<Problem> {
+    let ClusterFacts { spec, answers, observation, .. } = cluster;
+    let mut found = Vec::from_iter(spec.auto_recovery_obstacle().map(|text| {
+        let remedy = "set `max-loss = \"any\"` to accept an unknown loss, or set `mode = \"ask\"`";
+        Problem::of_cluster(ProblemCode::AutoRecoveryUnavailable, text).advising(remedy)
+    }));
+    found.extend(
+        spec.plaintext_warnings().iter().map(|it| of_sentences(ProblemCode::Plaintext, it)),
+    );
+    found.extend(tls_transition(observation));
+    found.extend(cluster.open_peer_port.clone());
+    let issuers = answers.iter().flat_map(|it| &it.facts).flat_map(|it| &it.issuer_warning);
+    let issuers = BTreeSet::from_iter(issuers).into_iter();
+    found.extend(issuers.map(|it| of_sentences(ProblemCode::CertificatesOutdated, it)));
+    found
+}
+
+/// The problems that the agents report themselves. One that several of them share is listed once.
+pub(super) fn of_hosts(cluster: &ClusterFacts) -> Vec<Problem> {
+    let mut found = Vec::from_iter(cluster.answers.iter().filter_map(stalled_tasks));
+    for HostAnswer { host, facts, .. } in &cluster.answers {
+        let Ok(facts) = facts else { continue };
+        let own = if facts.problems.is_empty() {
+            facts.warnings_as_problems()
+        } else {
+            facts.problems.clone()
+        };
+        for problem in own {
+            if problem.subject == Subject::Host(String::new()) {
+                let owner = if host.is_empty() { "" } else { &format!("{OF_AGENT}{host}: ") };
+                let text = format!("{owner}{}", problem.text);
+                found.push(Problem { subject: Subject::Host(host.clone()), text, ..problem });
+            } else if !found
+                .iter()
+                .any(|it| it.code == problem.code && it.subject == problem.subject)
+            {
+                found.push(problem);
+            }
+        }
+    }
+    found.extend(
+        cluster.clock_warnings.iter().map(|it| Problem::of_cluster(ProblemCode::ClockSkew, it)),
+    );
+    found
+}
+
+pub(super) fn of_members(report: &StatusReport) -> Vec<Problem> {
     // A cluster of one or two members never survives a failure, so a warning would be noise.
     let is_thin = report.members.len() >= 3 && report.quorum.tolerance == 0;
     let thin = is_thin.then(|| {
@@ -25,7 +82,8 @@ pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
         };
         let rest = report.members.iter().filter(|member| !votes(member));
         let rest: Vec<&str> = rest.map(|member| member.name.as_str()).collect();
-        format!("{THIN}; unhealthy or not voting: {}", rest.join(", "))
+        let cause = if rest.is_empty() { "" } else { "; unhealthy or not voting: " };
+        Problem::of_cluster(ProblemCode::NoRedundancy, format!("{THIN}{cause}{}", rest.join(", ")))
     });
     let members = report
         .members
@@ -36,7 +94,7 @@ pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
 }
 
 /// Warns about members that run an `UNSOUND` version.
-fn unsound(report: &StatusReport) -> Option<String> {
+fn unsound(report: &StatusReport) -> Option<Problem> {
     let members = report.members.iter();
     let unsound: Vec<String> = members
         .filter_map(|member| {
@@ -45,18 +103,17 @@ fn unsound(report: &StatusReport) -> Option<String> {
         })
         .collect();
     (!unsound.is_empty()).then(|| {
-        format!(
-            "{}: this etcd version can become inconsistent after a crash. Upgrade to 3.5.3 or later (https://github.com/etcd-io/etcd/pull/13908)",
+        let text = format!(
+            "{}: this etcd version can become inconsistent after a crash",
             unsound.join(", ")
-        )
+        );
+        Problem::of_cluster(ProblemCode::UnsoundVersion, text)
+            .advising("upgrade to 3.5.3 or later (https://github.com/etcd-io/etcd/pull/13908)")
     })
 }
 
-/// The start of the warning about adopted processes.
-pub(crate) const ADOPTED: &str = "adopted without a restart";
-
 /// Warns about adopted processes, whose exit status the manager cannot observe.
-fn adopted(report: &StatusReport) -> Option<String> {
+fn adopted(report: &StatusReport) -> Option<Problem> {
     let adopted = report.members.iter().filter(|member| member.adopted);
     let each: Vec<String> = adopted
         .map(|member| match &member.log {
@@ -65,85 +122,96 @@ fn adopted(report: &StatusReport) -> Option<String> {
         })
         .collect();
     (!each.is_empty()).then(|| {
-        format!(
-            "{ADOPTED}, so the manager cannot see their exit status: {}. Run `etcd-manager adopt --restart` to restart them one at a time",
+        let text = format!(
+            "adopted without a restart, so the manager cannot see their exit status: {}",
             each.join(", ")
-        )
+        );
+        Problem::of_cluster(ProblemCode::MemberAdopted, text)
+            .advising("run `etcd-manager adopt --restart` to restart them one at a time")
     })
 }
 
-/// The start of the warning about `[tls] transition`.
-pub(super) const TLS_TRANSITION: &str = "TLS transition";
-
 /// Names the members that serve both plaintext and TLS.
-pub(super) fn tls_transition(observation: &Observation) -> Option<String> {
+fn tls_transition(observation: &Observation) -> Option<Problem> {
     let both = observation.nodes.iter().filter(|node| {
         matches!(node.process.known(), Some(Process::Running(run) | Process::Starting(run))
             if run.launch.is_in_tls_transition())
     });
     let names: Vec<&str> = both.map(|node| node.name.as_str()).collect();
-    (!names.is_empty()).then(|| format!(
-        "{TLS_TRANSITION}: plaintext clients without a certificate are accepted by {}. Once all clients have switched, remove `transition` to require TLS, or remove [tls] to turn it off (docs/guides/change/tls.md)",
+    let text = format!(
+        "TLS transition: plaintext clients without a certificate are accepted by {}",
         names.join(", ")
-    ))
+    );
+    let remedy = "once all clients have switched, remove `transition` to require TLS, or remove [tls] to turn it off (docs/guides/change/tls.md)";
+    (!names.is_empty())
+        .then(|| Problem::of_cluster(ProblemCode::TlsTransition, text).advising(remedy))
 }
 
 /// Names a member that does not listen on the peer URLs in the member list.
-pub(super) fn unfinished_url_change(plan: &Plan) -> Option<String> {
+pub(super) fn unfinished_url_change(plan: &Plan) -> Option<Problem> {
     let actions = plan.steps.iter().map(|step| &step.action);
     let mut due = actions.take_while(|it| !matches!(it, Action::UpdateMember { .. }));
     let (_, node) = due.find(|it| it.completes_url_change())?.subject()?;
-    Some(format!(
-        "{node} does not listen on its new peer URLs yet, so snapshots and lease renewals may not reach it. Run `etcd-manager apply --now`"
-    ))
+    let text = format!(
+        "{node} does not listen on its new peer URLs yet, so snapshots and lease renewals may not reach it"
+    );
+    let problem =
+        Problem::new(ProblemCode::UrlChangeUnfinished, Subject::Node(node.to_owned()), text);
+    Some(problem.advising("run `etcd-manager apply --now`"))
 }
 
-fn full(member: &MemberReport) -> Option<String> {
-    let (name, free) = (&member.name, member.disk_free_bytes?);
-    let copy = member.db_bytes.unwrap_or(0);
-    (free < FREE_MIN.max(copy)).then(|| {
-        let size = member.db_bytes.map(|bytes| shown_bytes(bytes) + " ").unwrap_or_default();
-        format!(
-            "{name}: low disk space ({} free). Snapshots, defragmentation and recovery need space for a copy of its {size}database (docs/guides/change/disks.md)",
-            shown_bytes(free)
+fn full(member: &MemberReport) -> Option<Problem> {
+    let free =
+        member.disk_free_bytes.filter(|it| *it < FREE_MIN.max(member.db_bytes.unwrap_or(0)))?;
+    let size = member.db_bytes.map(|bytes| shown_bytes(bytes) + " ").unwrap_or_default();
+    let text = format!("low disk space ({} free)", shown_bytes(free));
+    let remedy = format!(
+        "free some space. Snapshots, defragmentation and recovery need space for a copy of its {size}database (docs/guides/change/disks.md)"
+    );
+    Some(Problem::of_node(ProblemCode::LowDiskSpace, &member.name, text).advising(remedy))
+}
+
+fn slow(member: &MemberReport) -> Option<Problem> {
+    let took = member.fsync_ms.filter(|took| *took > base::millis(host::SLOW_FSYNC))?;
+    let (effect, remedy) = if member.role.as_deref() == Some("leader") {
+        (
+            " on the leader delays every write",
+            "if this persists, leadership moves to a healthy member with a faster disk, if there is one (see `etcd-manager events`)",
         )
-    })
-}
-
-fn slow(member: &MemberReport) -> Option<String> {
-    let (name, took) =
-        (&member.name, member.fsync_ms.filter(|took| *took > base::millis(host::SLOW_FSYNC))?);
-    if member.role.as_deref() == Some("leader") {
-        return Some(format!(
-            "{name}: slow disk (WAL fsync takes {took} ms) on the leader delays every write. If this persists, leadership moves to a healthy member with a faster disk, if there is one (see `etcd-manager events`)"
-        ));
-    }
-    Some(format!(
-        "{name}: slow disk (WAL fsync takes {took} ms), which can cause leader elections. Use a faster or dedicated disk"
-    ))
+    } else {
+        (", which can cause leader elections", "use a faster or dedicated disk")
+    };
+    let text = format!("slow disk (WAL fsync takes {took} ms){effect}");
+    Some(Problem::of_node(ProblemCode::SlowDisk, &member.name, text).advising(remedy))
 }
 
 /// An error in the member's own status, such as a failing scrub. Alarms and a missing leader are reported elsewhere.
-fn other_error(member: &MemberReport) -> Option<String> {
+fn other_error(member: &MemberReport) -> Option<Problem> {
     let is_etcds_own = |error: &str| error.contains("alarm:") || error.starts_with("etcdserver:");
     let error = member.errors.iter().find(|error| !is_etcds_own(error))?;
-    Some(format!("{}: {error}. Check its log and its disk", member.name))
+    Some(
+        Problem::of_node(ProblemCode::MemberError, &member.name, error)
+            .advising("check its log and its disk"),
+    )
 }
 
-pub(super) fn flapping(member: &MemberReport) -> Option<String> {
+fn flapping(member: &MemberReport) -> Option<Problem> {
     let MemberReport { name, restarts, uptime_s, last_exit, .. } = member;
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
     let last = last_exit.as_ref().filter(|_| *restarts >= RESTARTS_MAX && is_recent)?;
-    Some(format!(
-        "{name} was restarted {restarts} times; last exit: {} ({})",
-        last.text, last.remedy
-    ))
+    let text =
+        format!("{name}{RESTARTED}{restarts} times; last exit: {} ({})", last.text, last.remedy);
+    Some(Problem::new(ProblemCode::MemberRestarted, Subject::Node(name.clone()), text))
 }
 
-pub(super) fn stalled_tasks(answer: &HostAnswer) -> Option<String> {
+fn stalled_tasks(answer: &HostAnswer) -> Option<Problem> {
     let tasks = answer.facts.as_ref().ok()?.stalled_tasks.join(", ");
     let host = if answer.host.is_empty() { "this host" } else { &answer.host };
-    (!tasks.is_empty()).then(|| format!("background tasks of the agent on {host} have stalled: {tasks}. Look for a hung mount or a failing disk. If there is none, restart the agent, which leaves its nodes running"))
+    let text = format!("background tasks of the agent on {host} have stalled: {tasks}");
+    let remedy = "look for a hung mount or a failing disk. If there is none, restart the agent, which leaves its nodes running";
+    let subject = Subject::Host(answer.host.clone());
+    (!tasks.is_empty())
+        .then(|| Problem::new(ProblemCode::TaskStalled, subject, text).advising(remedy))
 }
 
 #[cfg(test)]
@@ -160,7 +228,7 @@ mod tests {
             MemberReport { version: Some("3.5.3".to_owned()), ..report.members[0].clone() };
         report.members = vec![healthy.clone(), healthy.clone(), healthy];
         report.quorum = QuorumReport { voters: 3, healthy: 3, tolerance: 1 };
-        assert_eq!(warnings(&report), [""; 0]);
+        assert_eq!(of_members(&report), []);
         report.quorum.tolerance = 0;
         let member = &mut report.members[0];
         member.health = "unhealthy".to_owned();
@@ -176,7 +244,7 @@ mod tests {
             remedy: "find out by whom".to_owned(),
             at_ms: 5,
         });
-        let found = warnings(&report);
+        let found = of_members(&report);
         for (found, word) in found.iter().zip([
             "unhealthy or not voting: n1",
             "low disk space (1.0 MiB free)",
@@ -185,7 +253,7 @@ mod tests {
             "n1: the scrub failed",
             "n1 (3.5.2): this etcd version",
         ]) {
-            assert!(found.contains(word), "{word}: {found}");
+            assert!(found.text.contains(word), "{word}: {found}");
         }
         assert_eq!(found.len(), 6);
     }

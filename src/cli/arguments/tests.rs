@@ -128,3 +128,45 @@ fn the_spec_is_an_argument_or_an_option_or_cluster_toml() {
     assert_eq!(file(&["m", "logs", "n1", "--file", "a.toml"]), PathBuf::from("a.toml"));
     assert!(Arguments::try_parse_from(["m", "apply", "a", "-f", "b"]).is_err());
 }
+
+#[test]
+fn every_advised_command_is_accepted() {
+    use host::problem::AdvisedCommand as Advised;
+    let word = || "n1".to_owned();
+    for flag in [false, true] {
+        let (one, many) = (|| flag.then(word), || vec![word(); 2 * usize::from(flag)]);
+        // Each arm names the following command, so that the compiler finds a missing one.
+        let following = |command: &Advised| {
+            Some(match command {
+                Advised::Doctor => {
+                    Advised::Adopt { endpoint: flag.then(|| "http://h:1".to_owned()) }
+                }
+                Advised::Adopt { .. } => Advised::Apply { file: one() },
+                Advised::Apply { .. } => Advised::AddUser { user: word() },
+                Advised::AddUser { .. } => Advised::CreateBackup,
+                Advised::CreateBackup => Advised::ListBackups,
+                Advised::ListBackups => Advised::VerifyBackup,
+                Advised::VerifyBackup => Advised::Defragment { compact: flag },
+                Advised::Defragment { .. } => Advised::FollowEvents,
+                Advised::FollowEvents => Advised::Logs { node: word() },
+                Advised::Logs { .. } => Advised::MoveMember { node: word() },
+                Advised::MoveMember { .. } => Advised::ReplaceMember { node: word(), now: flag },
+                Advised::ReplaceMember { .. } => Advised::Recover { lost: many() },
+                Advised::Recover { .. } => Advised::RecoverControlGroup,
+                Advised::RecoverControlGroup => Advised::Restart { node: word() },
+                Advised::Restart { .. } => Advised::Restore { snapshot: one() },
+                Advised::Restore { .. } => Advised::Resume,
+                Advised::Resume => Advised::Start { nodes: many() },
+                Advised::Start { .. } => Advised::Status { agent: "h:1".to_owned() },
+                Advised::Status { .. } => Advised::Undrain { host: one().unwrap_or_default() },
+                Advised::Undrain { .. } | Advised::Received(_) => return None,
+            })
+        };
+        for command in std::iter::successors(Some(Advised::Doctor), following) {
+            let words = ["etcd-manager".to_owned()].into_iter().chain(command.arguments());
+            if let Err(error) = Arguments::try_parse_from(words) {
+                panic!("{command}: {error}");
+            }
+        }
+    }
+}

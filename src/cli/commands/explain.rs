@@ -1,6 +1,7 @@
-//! `explain`: prints the page of an error code. The pages of docs/reference/errors are embedded in the
-//! program, so they need no installed manual.
+//! `explain`: describes an error code or a problem code. Their pages of the manual are embedded in the
+//! program, so they need not be installed.
 
+use agent::layout::{Page, Tone, WIDTH};
 use clap::Args;
 use ops::outcome::{Failure, Outcome, USAGE};
 
@@ -18,18 +19,52 @@ const PAGES: &[&str] = pages![
     "SPEC-19" "SPEC-20" "SPEC-21" "SPEC-22" "SPEC-23" "SPEC-24" "SPEC-25"
 ];
 
+const PROBLEMS: &str = include_str!("../../../docs/reference/problems.md");
+
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Error code, such as E-SPEC-03 [default: list all codes]
+    /// Code, such as E-SPEC-03 or link-down [default: list all codes]
     code: Option<String>,
 }
 
 pub(crate) fn run(arguments: &Explain, ui: &mut Ui) -> Result<Outcome, Failure> {
     match &arguments.code {
-        Some(code) => ui.print(page(code)?),
-        None => ui.print(&list()),
+        Some(code) => match problem(code) {
+            Some(text) => ui.print(&text),
+            None => ui.print(page(code)?),
+        },
+        None => ui.print(&(list() + &problem_list())),
     }
     Ok(Outcome::Done)
+}
+
+/// The cells of each problem's row: code, severity, meaning, remedy and guide.
+fn problem_rows() -> impl Iterator<Item = [&'static str; 5]> {
+    let rows = PROBLEMS.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(") |"));
+    rows.filter_map(|row| {
+        let [code, severity, meaning, remedy, link] =
+            Vec::from_iter(row.split(" | ")).try_into().ok()?;
+        Some([code.strip_suffix('`')?, severity, meaning, remedy, link.split_once("](../")?.1])
+    })
+}
+
+/// Describes a problem. The code may have the brackets with which `status` prints it.
+fn problem(code: &str) -> Option<String> {
+    let code = code.trim_matches(['[', ']']);
+    let [code, severity, meaning, remedy, guide] =
+        problem_rows().find(|row| row[0].eq_ignore_ascii_case(code))?;
+    let mut page = Page::new(WIDTH, false);
+    for paragraph in
+        [&format!("{code} ({severity})"), meaning, remedy, &format!("See docs/{guide}")]
+    {
+        page.gap();
+        page.paragraph(paragraph, Tone::Plain);
+    }
+    Some(page.finish())
+}
+
+fn problem_list() -> String {
+    problem_rows().map(|[code, _, meaning, ..]| format!("{code:27}  {meaning}\n")).collect()
 }
 
 /// Finds the page of a code, ignoring case.
@@ -57,6 +92,8 @@ fn heading(page: &str) -> (&str, &str) {
 mod tests {
     use std::{fs, path::Path};
 
+    use host::problem::ProblemCode;
+
     use super::*;
 
     #[test]
@@ -77,6 +114,18 @@ mod tests {
             count += 1;
         }
         assert_eq!(list().lines().count(), count);
+    }
+
+    #[test]
+    fn every_problem_code_is_described_with_its_severity() {
+        for code in ProblemCode::ALL {
+            let heading = format!("{code} ({})\n", host::serde_name(&code.severity()));
+            assert!(
+                problem(&format!("[{code}]")).is_some_and(|it| it.starts_with(&heading)),
+                "{code}"
+            );
+        }
+        assert_eq!(problem_list().lines().count(), ProblemCode::ALL.len());
     }
 
     #[test]

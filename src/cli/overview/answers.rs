@@ -2,7 +2,11 @@
 //! would be lost if it failed now? Pure.
 
 use agent::{StatusReport, layout::Tone};
-use host::{UploadReport, reports_full_quota};
+use host::{
+    UploadReport,
+    problem::{ProblemCode, Severity},
+    reports_full_quota,
+};
 use serde::Serialize;
 
 use super::{
@@ -17,13 +21,13 @@ const UNSAVED_WARNED_MAX_MS: u64 = 30 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Answers {
-    pub(crate) health: AgentResponse,
-    pub(crate) activity: AgentResponse,
-    pub(crate) loss: AgentResponse,
+    pub(crate) health: Headline,
+    pub(crate) activity: Headline,
+    pub(crate) loss: Headline,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct AgentResponse {
+pub(crate) struct Headline {
     pub(crate) level: Level,
     /// One or two words in capitals, or a duration. Conveys the level without colour.
     pub(crate) label: String,
@@ -42,6 +46,7 @@ pub(crate) enum Level {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Problem {
+    pub(crate) code: ProblemCode,
     /// `Bad` or `Warning`.
     pub(crate) level: Level,
     pub(crate) text: String,
@@ -61,7 +66,7 @@ impl Answers {
     }
 
     /// Each answer with its heading.
-    pub(crate) fn headed(&self) -> [(&'static str, &AgentResponse); 3] {
+    pub(crate) fn headed(&self) -> [(&'static str, &Headline); 3] {
         [("Health", &self.health), ("Activity", &self.activity), ("At risk", &self.loss)]
     }
 }
@@ -77,12 +82,12 @@ impl Level {
     }
 }
 
-fn answer(level: Level, label: &str, text: impl Into<String>) -> AgentResponse {
-    AgentResponse { level, label: label.to_owned(), text: text.into() }
+fn answer(level: Level, label: &str, text: impl Into<String>) -> Headline {
+    Headline { level, label: label.to_owned(), text: text.into() }
 }
 
 /// The answer to every question if the agent cannot describe a cluster.
-fn without_cluster(report: &StatusReport) -> Option<AgentResponse> {
+fn without_cluster(report: &StatusReport) -> Option<Headline> {
     if report.removed {
         return Some(answer(Level::Unknown, "UNKNOWN", "this agent was removed from the cluster"));
     }
@@ -94,7 +99,7 @@ fn without_cluster(report: &StatusReport) -> Option<AgentResponse> {
     report.members.is_empty().then(|| answer(Level::Unknown, "NO CLUSTER", text))
 }
 
-pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> AgentResponse {
+pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> Headline {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -115,6 +120,9 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> Ag
         let nodes = report.divergent.join(", ");
         return answer(Level::Bad, "DIVERGED", format!("the data of {nodes} differs; {voters}"));
     }
+    if report.has(&ProblemCode::ClusterReplaced) {
+        return answer(Level::Bad, "REPLACED", voters);
+    }
     if report.awaits_restore {
         return answer(Level::Warning, "NOT SERVING", "no keys are served until a restore");
     }
@@ -132,8 +140,7 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> Ag
     };
     let is_degraded = members.iter().any(|member| member.health != "healthy")
         || quorum.healthy < quorum.voters
-        || report.hosts.iter().any(|host| !host.answers)
-        || report.agents_lack_quorum();
+        || report.problems().iter().any(host::problem::Problem::is_failure);
     if is_degraded {
         answer(Level::Warning, "DEGRADED", text)
     } else {
@@ -145,7 +152,7 @@ pub(super) fn activity(
     report: &StatusReport,
     operation: Option<&Operation>,
     now_ms: u64,
-) -> AgentResponse {
+) -> Headline {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -190,7 +197,7 @@ pub(super) fn activity(
 
 /// The writes that a restore would lack if every member lost its data. `epoch` is the cluster's
 /// generation, and `observed_ms` is the time of the report.
-pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) -> AgentResponse {
+pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) -> Headline {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -233,30 +240,45 @@ pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) 
         backup.failure.is_some() || backup.uploads.iter().any(|it| it.failure.is_some());
     let level =
         if is_late || is_failing || revision.is_none() { Level::Warning } else { Level::Good };
-    let loss = answer(level, &label, format!("{text}; {}", off_site(&backup.uploads, observed_ms)));
+    let loss = answer(
+        level,
+        &label,
+        format!("{text}; {}", off_site(report, &backup.uploads, observed_ms)),
+    );
     with_rebuild(loss, backup.rebuild.as_ref())
 }
 
-fn with_rebuild(loss: AgentResponse, rebuild: Option<&agent::RebuildReport>) -> AgentResponse {
+fn with_rebuild(loss: Headline, rebuild: Option<&agent::RebuildReport>) -> Headline {
     let Some(rebuild) = rebuild else { return loss };
     let level = if rebuild.configured && !rebuild.ready { Level::Warning } else { loss.level };
-    AgentResponse { level, text: format!("{}; {}", loss.text, rebuild.summary), ..loss }
+    Headline { level, text: format!("{}; {}", loss.text, rebuild.summary), ..loss }
 }
 
 /// The state of the copy that survives the loss of all hosts.
-fn off_site(uploads: &[UploadReport], observed_ms: u64) -> String {
+fn off_site(report: &StatusReport, uploads: &[UploadReport], observed_ms: u64) -> String {
     match uploads.iter().filter_map(|store| store.uploaded_ms).max() {
         Some(at_ms) => format!("object store {} behind", elapsed(at_ms, observed_ms)),
         None if uploads.is_empty() => "no object store".to_owned(),
+        None if report.lacks_leader_agent() => "object store not checked".to_owned(),
         None => "no confirmed upload".to_owned(),
     }
 }
 
 pub(crate) fn problems(report: &StatusReport) -> Vec<Problem> {
-    let found = report.problems();
-    // During an operation, the differences from the spec are its remaining work.
-    let differences = found.differences.into_iter().filter(|_| report.goal.is_none());
-    let bad = found.agents.into_iter().chain(found.members).map(|text| (Level::Bad, text));
-    let warnings = found.warnings.into_iter().chain(differences).map(|text| (Level::Warning, text));
-    bad.chain(warnings).map(|(level, text)| Problem { level, text }).collect()
+    let view = |it: host::problem::Problem| Problem {
+        level: if it.is_failure() { Level::Bad } else { Level::Warning },
+        text: if it.remedy == report.next { it.text } else { it.to_string() },
+        code: it.code,
+    };
+    needing_attention(report).map(view).collect()
+}
+
+/// During an operation, the differences from the spec are only its remaining work.
+pub(crate) fn needing_attention(
+    report: &StatusReport,
+) -> impl Iterator<Item = host::problem::Problem> {
+    report
+        .shown_problems()
+        .into_iter()
+        .filter(|it| it.severity > Severity::Note || report.goal.is_none())
 }

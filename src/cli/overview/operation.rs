@@ -85,7 +85,7 @@ impl Operation {
         let own = open.iter().filter(|event| request.is_none_or(|it| event.number > it.number));
         let finished = own.filter(|event| event.kind == "step" && event.outcome != "begun");
         let is_converging = goal == "converge";
-        let is_pending = |it: &&str| {
+        let is_pending = |it: &String| {
             is_converging && step.is_none_or(|step| !it.starts_with(&format!("{}:", step.what)))
         };
         let title = if is_converging {
@@ -99,7 +99,7 @@ impl Operation {
             since_ms: request.map(|event| event.at_ms),
             step: step.map(|event| event.what.clone()),
             finished: finished.map(FinishedStep::of).collect(),
-            planned: report.planned_steps().filter(is_pending).map(str::to_owned).collect(),
+            planned: report.planned_steps().filter(is_pending).collect(),
         })
     }
 }

@@ -25,6 +25,7 @@ pub enum Area {
     Members,
     Network,
     Cluster,
+    Clocks,
     Disks,
     Certificates,
     Backups,
@@ -73,7 +74,7 @@ codes! {
     ReplacedClusterRuns = "replaced-cluster-runs", Critical, Cluster;
     CorruptAlarm = "corrupt-alarm", Critical, Cluster;
     DataDisputed = "data-disputed", Critical, Cluster;
-    MemberDivergent = "member-divergent", Warning, Cluster;
+    MemberDivergent = "member-divergent", Critical, Cluster;
     ComparisonFailing = "comparison-failing", Warning, Cluster;
     MemberRestarted = "member-restarted", Warning, Cluster;
     MemberError = "member-error", Warning, Cluster;
@@ -85,6 +86,7 @@ codes! {
     AuthenticationOff = "authentication-off", Warning, Cluster;
     ClientsConfined = "clients-confined", Warning, Cluster;
     Plaintext = "plaintext", Warning, Cluster;
+    OpenPeerPort = "open-peer-port", Warning, Cluster;
     TlsTransition = "tls-transition", Warning, Cluster;
     UrlChangeUnfinished = "url-change-unfinished", Warning, Cluster;
     DrainOverdue = "drain-overdue", Warning, Cluster;
@@ -105,9 +107,10 @@ codes! {
     BackupUnverified = "backup-unverified", Warning, Backups;
     BackupDamaged = "backup-damaged", Warning, Backups;
     BackupTaskFailing = "backup-task-failing", Warning, Backups;
+    WritesNotRecorded = "writes-not-recorded", Warning, Backups;
     UploadFailing = "upload-failing", Warning, Backups;
     RebuildNotReady = "rebuild-not-ready", Warning, Backups;
-    ClockSkew = "clock-skew", Note, Cluster;
+    ClockSkew = "clock-skew", Warning, Clocks;
     SpecUnreadable = "spec-unreadable", Note, Cluster;
     ChangePending = "change-pending", Note, Cluster;
     ChangeWaiting = "change-waiting", Note, Cluster;
@@ -136,6 +139,12 @@ impl ProblemCode {
     #[must_use]
     pub fn area(&self) -> Area {
         self.row().2
+    }
+
+    /// Whether each agent reports this about itself.
+    #[must_use]
+    pub const fn is_of_agent(&self) -> bool {
+        matches!(self, Self::HostWarning | Self::TaskFailing | Self::BackupTaskFailing)
     }
 }
 

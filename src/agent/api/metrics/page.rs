@@ -12,13 +12,15 @@ use control::{ControlState, Leadership};
 use host::{
     CertificateReport, MemberReport,
     archives::{self, Sizes},
+    problem::ProblemCode,
+    serde_name,
 };
 use parking_lot::Mutex;
 use spec::BackupSpec;
 
 use crate::{
     cluster::{AgentContext, delta_state::Gap},
-    status::{StatusReport, gather::gather, problems::certificate_warnings},
+    status::{StatusReport, gather::gather, problems::of_certificates},
 };
 
 /// The node states listed in docs/reference/status-json.md.
@@ -43,6 +45,7 @@ pub(crate) async fn render(cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>
     agents(&mut page, cluster, &state);
     let now = cluster.host.settings.clock.wall();
     nodes(&mut page, &report, now);
+    problems(&mut page, &report);
     node_states(&mut page, &report);
     databases(&mut page, &report);
     comparison(&mut page, &report);
@@ -142,15 +145,29 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         "Further failures that the cluster survives; negative without a quorum.",
         report.quorum.tolerance,
     );
+}
+
+fn problems(page: &mut Page, report: &StatusReport) {
+    let problems = report.problems();
+    let known = ProblemCode::ALL.iter().map(|code| ((code.as_str(), code.severity()), 0_usize));
+    let mut counts = BTreeMap::from_iter(known);
+    for problem in &problems {
+        *counts.entry((problem.code.as_str(), problem.severity)).or_default() += 1;
+    }
+    page.head("problems", "gauge", "Number of problems that `etcd-manager status` lists.");
+    for ((code, severity), count) in counts {
+        page.sample("problems", &[("code", code), ("severity", &serde_name(&severity))], count);
+    }
+    let of_certificates = of_certificates(report).len();
     page.gauge(
         "warnings",
         "Number of warnings shown by `etcd-manager status`.",
-        crate::status::table::all_warnings(report).len(),
+        report.warnings.len() + of_certificates,
     );
     page.gauge(
         "certificate_warnings",
         "Number of those warnings that are about a certificate.",
-        certificate_warnings(report).len(),
+        of_certificates,
     );
 }
 

@@ -1,13 +1,9 @@
 //! Rates a status document for `--check` and `--wait`. Pure.
 
 use agent::{StatusReport, layout::printable};
-use host::MemberReport;
+use host::problem::{ProblemCode, Severity};
 
 use crate::overview::{Level, answers};
-
-/// The start of a lagging agent's note, in this build and in builds e3bad29 and 23db566.
-const LAGGING: [&str; 2] =
-    [agent::STATE_IS_BEHIND, "what this agent knows may be of an earlier time"];
 
 /// The states of a monitoring plugin. The values are its exit statuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,11 +31,17 @@ impl Verdict {
             let cause = cause.map(|it| format!("; {it}")).unwrap_or_default();
             return Self { state: State::Unknown, is_ready: false, text: health.text + &cause };
         }
-        let (critical, unsettled) = (critical_fault(report), unsettled(report));
-        let mut problems: Vec<String> =
-            answers::problems(report).into_iter().map(|it| it.text).collect();
-        problems.retain(|it| !unsettled.contains(it));
-        problems.retain(|it| critical.is_none_or(|fault| !it.starts_with(fault)));
+        let unsettled = unsettled(report);
+        let mut found = answers::needing_attention(report).peekable();
+        // The headline states a full quota.
+        let critical = found
+            .next_if(|it| it.severity == Severity::Critical && it.code != ProblemCode::QuotaFull);
+        let critical = critical.map(|it| match report.control_fault() {
+            Some(fault) if it.code == ProblemCode::AgentsLackQuorum => fault.to_owned(),
+            _ => it.text,
+        });
+        let mut problems =
+            Vec::from_iter(found.map(|it| it.text).filter(|it| !unsettled.contains(it)));
         problems.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
         if problems.is_empty() && unsettled.is_empty() && !report.converged && report.goal.is_none()
         {
@@ -57,7 +59,7 @@ impl Verdict {
         };
         let label = if is_down { format!("{}, ", health.label) } else { String::new() };
         let mut parts = vec![format!("{}: {label}{}", report.cluster, health.text)];
-        parts.extend(critical.map(str::to_owned));
+        parts.extend(critical);
         parts.extend(unsettled);
         parts.extend(report.goal.as_ref().map(|goal| format!("{goal} in progress")));
         parts.extend(problems.first().map(|first| match problems.len() {
@@ -68,23 +70,10 @@ impl Verdict {
     }
 }
 
-/// A fault that is critical even if every member answers reads.
-fn critical_fault(report: &StatusReport) -> Option<&'static str> {
-    let has_alarm =
-        |member: &MemberReport| member.errors.iter().any(|it| it.contains("alarm:CORRUPT"));
-    if report.members.iter().any(has_alarm) {
-        Some("the CORRUPT alarm is raised")
-    } else if report.comparison.as_ref().is_some_and(|it| it.disputed) {
-        Some("the members' data differs")
-    } else {
-        report.control_fault()
-    }
-}
-
 /// The reasons not to rely on members that are healthy at this moment.
 fn unsettled(report: &StatusReport) -> Vec<String> {
-    let lagging = report.notes.iter().filter(|note| LAGGING.iter().any(|it| note.starts_with(it)));
-    report.drain.iter().map(|drain| &drain.text).chain(lagging).cloned().collect()
+    let lagging = report.problems().into_iter().filter(|it| it.code == ProblemCode::AgentBehind);
+    report.drain.iter().map(|drain| drain.text.clone()).chain(lagging.map(|it| it.text)).collect()
 }
 
 /// Joins the lines of a message, and removes its control characters.

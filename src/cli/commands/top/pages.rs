@@ -143,7 +143,7 @@ fn plan(frame_data: FrameData<'_>, report: &StatusReport, width: u16) -> Vec<Lin
             let outcome = outcome_label(&last.outcome);
             add("Last", BOLD, &format!("{}: {outcome}; {}", last.goal, last.reason));
         }
-        report.planned_steps().for_each(|step| add("pending", busy, step));
+        report.planned_steps().for_each(|step| add("pending", busy, &step));
         return lines;
     };
     add("Operation", BOLD, &operation.title);

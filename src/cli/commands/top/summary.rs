@@ -110,16 +110,21 @@ fn problems(frame_data: FrameData<'_>, report: &StatusReport, width: u16) -> Sec
         let lines = error.flat_map(|error| entry("problem", theme.style(Level::Bad), error));
         return Section { title: "Connection", note: String::new(), lines: lines.collect() };
     }
+    // The screen follows an operation by itself.
+    let next = frame_data
+        .options
+        .next_step(report)
+        .filter(|_| report.advice.is_some() || overview.operation.is_none());
     let shown = overview.problems.len().min(if report.advice.is_some() { 1 } else { SHOWN_MAX });
     let mut lines = Vec::new();
     for problem in &overview.problems[..shown] {
         let label = if problem.level == Level::Bad { "problem" } else { "warning" };
         lines.extend(entry(label, theme.style(problem.level), &problem.text));
     }
-    if let Some(advice) = &report.advice {
-        lines.extend(entry("next", BOLD, &advice.text));
-        let command = advice.command.as_ref().map(|it| frame_data.options.with_options(it));
-        let command = command.map(|it| Line::from(span(&format!("{:9}{it}", ""), BOLD)));
+    if let Some(advice) = next {
+        // The text is never shortened, because it may end with the command's precondition.
+        lines.extend(labelled(&span("next     ", BOLD), &advice.text, width));
+        let command = advice.command.map(|it| Line::from(span(&format!("{:9}{it}", ""), BOLD)));
         // A command that is cut off could select another cluster.
         lines.extend(command.filter(|line| line.width() <= usize::from(width)));
     }

@@ -553,3 +553,45 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="EtcdStatusWarning"}', value: 1 }
+
+  - name: a replaced cluster returns
+    interval: 1m
+    input_series:
+      - *up
+      - *control
+      - *tolerance
+      - *voters
+      - { series: 'etcd_manager_problems{job="etcd-manager", cluster="c", instance="a", code="cluster-replaced", severity="critical"}', values: 1+0x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="EtcdTwoClusters"}', value: 1 }
+
+  - name: a link is down
+    interval: 1m
+    input_series:
+      - *up
+      - *control
+      - *tolerance
+      - *voters
+      - { series: 'etcd_manager_problems{job="etcd-manager", cluster="c", instance="a", code="link-down", severity="warning"}', values: 1+0x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="EtcdLinkFailing"}', value: 1 }
+
+  - name: a background task fails
+    interval: 1m
+    input_series:
+      - *up
+      - *control
+      - *tolerance
+      - *voters
+      - { series: 'etcd_manager_problems{job="etcd-manager", cluster="c", instance="a", code="task-failing", severity="warning"}', values: 1+0x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="EtcdStatusWarning"}', value: 1 }
