@@ -17,6 +17,7 @@ pub(crate) mod kit;
 pub(crate) mod notes;
 mod remote;
 mod repair;
+pub(crate) mod replaced;
 mod reverify;
 mod scrub;
 mod sources;

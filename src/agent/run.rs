@@ -210,6 +210,7 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.drive::<backups::RecorderCheck>(cluster);
     tasks.drive::<backups::Uploads>(cluster);
     tasks.drive::<backups::kit::Kits>(cluster);
+    tasks.drive::<backups::replaced::ReplacementCheck>(cluster);
     tasks.spawn_endless("deltas", backups::record_deltas(cluster.clone()));
     tasks.drive::<comparison::ComparisonTask>(cluster);
     tasks.drive::<comparison::examine::Examination>(cluster);

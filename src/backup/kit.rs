@@ -44,6 +44,17 @@ pub struct RebuildKit {
     pub ca: Option<EncryptedCa>,
 }
 
+impl RebuildKit {
+    /// Whether this cluster was rebuilt from the other one. A rebuild revokes the issuers of all old
+    /// hosts, which a copy does not. A majority decides, because single hosts may have changed since.
+    #[must_use]
+    pub fn replaces(&self, other: &Self) -> bool {
+        let hosts = other.issuers.values();
+        let revoked = hosts.filter(|all| all.values().any(|it| self.revoked.contains(it)));
+        revoked.count() > other.issuers.len() / 2
+    }
+}
+
 /// The part of a kit that every build can decode.
 #[derive(Deserialize)]
 struct Head {

@@ -78,7 +78,7 @@ pub use snapshot::{
 pub use storage_version::check_storage_version;
 pub use store::{
     Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, all_stores_in, cluster_of, stores_at,
-    stores_in,
+    stores_below, stores_in,
 };
 pub use upload::{Step, Uploaded, Uploader};
 pub use usage::{

@@ -16,7 +16,7 @@ mod survey;
 mod tests;
 
 pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
-pub use discover::{all_stores_in, stores_at, stores_in};
+pub use discover::{all_stores_in, stores_at, stores_below, stores_in};
 pub use documents::Backup;
 pub(crate) use files::{NOT_READ_BACK, if_found};
 pub use names::cluster_of;

@@ -36,6 +36,7 @@ mod paths;
 mod patroni;
 mod pause;
 mod readdress;
+mod rebuilt;
 mod relayed;
 mod replacement;
 mod rescue;

@@ -42,13 +42,18 @@ const WRITE_MAX: Duration = Duration::from_secs(2 * 60);
 const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Destination {
+pub(super) enum Destination {
     Directory(PathBuf),
     Store(StoreUrl),
 }
 
 impl Destination {
-    fn name(&self) -> String {
+    pub(super) fn all(desired: &BackupSpec) -> Vec<Self> {
+        let stores = desired.stores.iter().cloned().map(Self::Store);
+        desired.to.iter().cloned().map(Self::Directory).chain(stores).collect()
+    }
+
+    pub(super) fn name(&self) -> String {
         match self {
             Self::Directory(path) => path.display().to_string(),
             Self::Store(url) => url.to_string(),
@@ -72,9 +77,7 @@ impl Periodic for Kits {
             self.suspend(cluster);
             return Round::Done;
         };
-        let stores = desired.stores.iter().cloned().map(Destination::Store);
-        let all: Vec<_> =
-            desired.to.iter().cloned().map(Destination::Directory).chain(stores).collect();
+        let all = Destination::all(&desired);
         self.0.retain(|to, task| all.contains(to) && !task.is_finished());
         cluster.backups.kits.lock().retain(|name, _| all.iter().any(|to| to.name() == *name));
         for to in all {

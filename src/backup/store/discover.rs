@@ -16,12 +16,17 @@ use crate::delta::DeltaId;
 /// # Errors
 /// `to` itself cannot be read.
 pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
-    let below = disk.list(to)?.into_iter().filter(|item| item.is_dir).map(|item| item.path);
-    let dirs = std::iter::once(to.to_owned()).chain(below);
-    let stores = dirs.map(|dir| Store::in_dir(disk.clone(), dir));
+    let itself = Store::in_dir(disk.clone(), to.to_owned());
+    let stores = std::iter::once(itself).chain(stores_below(disk, to)?);
     // Skip unreadable subdirectories, which may belong to other users.
     let is_ours = |name: &String| id_of(name).is_some() || name.parse::<DeltaId>().is_ok();
     Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
+}
+
+/// A store for each subdirectory of `to`. They are not listed, so they may hold no backups.
+pub fn stores_below(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
+    let dirs = disk.list(to)?.into_iter().filter(|item| item.is_dir);
+    Ok(dirs.map(|item| Store::in_dir(disk.clone(), item.path)).collect())
 }
 
 /// Like [`stores_in`], for a caller that selects the latest cluster of a name. It must not take a

@@ -83,6 +83,13 @@ impl Store {
         Ok(ids(&self.names()?))
     }
 
+    /// The last state in each backup and delta, from one listing and in no order.
+    pub fn list_states(&self) -> io::Result<Vec<BackupId>> {
+        let files = self.files()?;
+        let deltas = files.keys().filter_map(|name| name.parse::<DeltaId>().ok());
+        Ok(deltas.map(|id| id.end).chain(ids(&files)).collect())
+    }
+
     /// Returns the backup with this ID, if it exists.
     pub fn find(&self, id: BackupId) -> io::Result<Option<Backup>> {
         // List first, so that an unreadable directory is an error and not a damaged backup.

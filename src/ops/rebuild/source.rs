@@ -310,9 +310,8 @@ struct Span {
     last: BackupId,
     /// The public keys of the latest backup.
     recipients: Vec<String>,
-    /// The serial numbers of the hosts' issuers, and the revoked ones, if the kit was read.
-    issuers: BTreeSet<String>,
-    revoked: BTreeSet<String>,
+    /// Empty unless it was read.
+    kit: RebuildKit,
 }
 
 impl Span {
@@ -325,8 +324,7 @@ impl Span {
             location: store.dir().display().to_string(),
             cluster: name.or_else(|| backup::cluster_of(store.directory_name()))?.to_owned(),
             first: ids().min_by_key(|id| (std::cmp::Reverse(id.epoch), *id))?,
-            issuers: BTreeSet::new(),
-            revoked: BTreeSet::new(),
+            kit: RebuildKit::default(),
             last: ids().chain(inventory.deltas.iter().map(|(id, _)| id.end)).max()?,
             recipients: latest.map(|manifest| manifest.recipients.clone()).unwrap_or_default(),
         })
@@ -335,8 +333,7 @@ impl Span {
     /// An unreadable kit adds no evidence. It is reported if its cluster is selected.
     fn add_kit(&mut self, store: &Store) {
         if let Ok(Some(kit)) = store.read_kit() {
-            self.issuers = kit.issuers.values().flat_map(|it| it.values().cloned()).collect();
-            self.revoked = kit.revoked;
+            self.kit = kit;
         }
     }
 
@@ -358,7 +355,7 @@ impl Span {
     fn continues(&self, earlier: &Self) -> bool {
         self.cluster == earlier.cluster
             && self.recipients.iter().any(|key| earlier.recipients.contains(key))
-            && (self.first.at_s >= earlier.last.at_s || !self.revoked.is_disjoint(&earlier.issuers))
+            && (self.first.at_s >= earlier.last.at_s || self.kit.replaces(&earlier.kit))
             && self.first.revision.saturating_sub(earlier.last.revision) >= RESTORE_BUMP
     }
 }
@@ -405,16 +402,20 @@ mod tests {
             first,
             last,
             recipients,
-            issuers: BTreeSet::new(),
-            revoked: BTreeSet::new(),
+            kit: RebuildKit::default(),
         }
     }
 
     #[test]
     fn a_replaced_cluster_that_runs_again_is_reported_and_not_selected() {
-        let serials = || BTreeSet::from(["0a".to_owned()]);
-        let old = Span { issuers: serials(), ..span([10, 50], [1, 50]) };
-        let rebuilt = Span { revoked: serials(), ..span([30, 40], [2 * RESTORE_BUMP; 2]) };
+        let mut old = span([10, 50], [1, 50]);
+        let mut rebuilt = span([30, 40], [2 * RESTORE_BUMP; 2]);
+        for serial in ["0a", "0b", "0c"].map(str::to_owned) {
+            old.kit.issuers.insert(serial.clone(), [("ca".to_owned(), serial)].into());
+        }
+        rebuilt.kit.revoked.insert("0a".to_owned());
+        assert!(!rebuilt.continues(&old), "a copy may have taken over one host");
+        rebuilt.kit.revoked.insert("0b".to_owned());
         assert!(rebuilt.warning_about(&old).contains("HAS RUN"));
         assert!(!rebuilt.warning_about(&span([10, 20], [1, 50])).contains("HAS RUN"));
         assert_eq!(select(&[old, rebuilt]), Some(1));

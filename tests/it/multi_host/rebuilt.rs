@@ -1,0 +1,97 @@
+//! The old host returns after a rebuild, and shares only the backup destination with the new one.
+#![expect(clippy::disallowed_methods, reason = "simulates the loss of the workstation")]
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::SOON;
+use crate::harness::{
+    hosts::{Build, Hosts, OPERATOR, Profile, joined},
+    oracle::Kind,
+    s3::S3,
+    wait,
+};
+
+const OLD: u8 = 15;
+const NEW: u8 = 16;
+const REPLACED: &str = "cluster-replaced";
+const RUNS: &str = "replaced-cluster-runs";
+const PROFILE: Profile<'static> = Profile { hosts: 1, spare: 1, ..Profile::of(Kind::Ours) };
+
+fn await_codes(hosts: &Hosts, number: u8, expected: &[&str]) -> Result<()> {
+    wait::until_blocking(4 * SOON, &format!("host {number} reports {expected:?}"), || {
+        let output = hosts.run_at(number, &["status", "--output", "json"])?;
+        let status: Value = serde_json::from_str(&output.out).context(output.err)?;
+        let problems = status["problems"].as_array().context("problems")?;
+        let codes = problems.iter().filter_map(|it| it["code"].as_str());
+        let codes: Vec<&str> = codes.filter(|it| [REPLACED, RUNS].contains(it)).collect();
+        ensure!(codes == expected, "{status:#}");
+        Ok(())
+    })
+}
+
+/// `source` has the options that name the destination.
+fn rebuild_and_return(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
+    let source = [source, &["--key-file", "offline.key"]].concat();
+    wait::until_blocking(SOON, "a drill passes", || {
+        hosts.succeed(&["backup", "create"])?;
+        hosts.succeed(&[&["backup", "verify"][..], &source[..]].concat())
+    })?;
+    await_codes(hosts, OLD, &[])?;
+    hosts.power_off(OLD)?;
+    hosts.erase(NEW)?;
+    fs::remove_dir_all(hosts.home(OPERATOR)?.join("pki"))?;
+    fs::remove_file(hosts.spec())?;
+    fs::remove_file(hosts.contexts_of(OPERATOR))?;
+
+    let address = hosts.host(NEW);
+    hosts.succeed(&[&["init", "many", address.as_str()][..], &source[..]].concat())?;
+    hosts.join(NEW, Build::This)?;
+    hosts.succeed(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
+    await_codes(hosts, NEW, &[])?;
+
+    hosts.start_agent(OLD)?;
+    await_codes(hosts, OLD, &[REPLACED])?;
+    await_codes(hosts, NEW, &[RUNS])?;
+    for number in [OLD, NEW] {
+        let output = hosts.run_at(number, &["status", "--check"])?;
+        ensure!(output.code == 2, "{output:?}");
+        hosts.node_pid(number)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn soak_both_clusters_notice_the_return_in_a_shared_directory() -> Result<()> {
+    let shared = tempfile::tempdir()?;
+    let to = shared.path().to_str().context("a path")?;
+    let mut hosts = Hosts::initialized_with(PROFILE, &["--auth", "--backup-to", to])?;
+    hosts.apply()?;
+    let status = hosts.status_of(OLD)?;
+    let uuid = status["uuid"].as_str().context("a UUID")?;
+    rebuild_and_return(&mut hosts, &["--from", to])?;
+    hosts.power_off(OLD)?;
+    fs::remove_dir_all(shared.path().join(format!("many-{uuid:.8}")))?;
+    await_codes(&hosts, NEW, &[])
+}
+
+#[test]
+fn soak_both_clusters_notice_the_return_in_an_object_store() -> Result<()> {
+    let mut hosts = Hosts::initialized_with(PROFILE, &["--auth"])?;
+    hosts.apply()?;
+    let address = hosts.host(OPERATOR);
+    let s3 = joined(hosts.network.on(OPERATOR, move || S3::start(&address)))?;
+    let file = s3.credentials();
+    let setup = ["backup", "setup", "s3://one", "--credentials-file", file.as_str()];
+    hosts.succeed(&[&setup[..], &["--no-apply"]].concat())?;
+    for secret in fs::read_dir(hosts.home(OPERATOR)?.join("pki/host-files/etc/etcd-manager"))? {
+        let path = secret?.path();
+        if path.is_file() {
+            hosts.install_secret(path)?;
+        }
+    }
+    hosts.succeed(&setup)?;
+    rebuild_and_return(&mut hosts, &["--from", "s3://one", "--credentials-file", &file])
+}
