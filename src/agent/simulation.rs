@@ -3,6 +3,7 @@
 //! `schedule` injects requests and faults, and `heal` then requires convergence. `world` holds the
 //! true state of the fake hosts, and checks the safety rules against it. A violation is a panic.
 
+mod advice;
 mod etcd;
 mod executor;
 mod heal;
@@ -25,7 +26,12 @@ use std::{
 use parking_lot::Mutex;
 use tokio::runtime::Builder;
 
-use self::{executor::Spawner, operator::Operator, world::World};
+use self::{
+    executor::Spawner,
+    operator::{Operator, Withheld},
+    world::World,
+};
+use crate::status::table::{StatusView, status_table};
 
 /// The result of one schedule.
 struct Report {
@@ -37,12 +43,16 @@ struct Report {
 }
 
 fn run(seed: u64) -> Report {
+    run_without(seed, |_| false)
+}
+
+fn run_without(seed: u64, withheld: Withheld) -> Report {
     // The runtime has no I/O driver, so any use of a real socket panics.
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _context = runtime.enter();
     let spawner = Spawner::default();
     let world = Arc::new(Mutex::new(World::new(seed, spawner.clone())));
-    let mut operator = Operator::new(world.clone());
+    let mut operator = Operator::new(world.clone(), withheld);
     let script = async move {
         schedule::run(&mut operator).await;
         heal::run(&mut operator).await;
@@ -58,8 +68,17 @@ fn run(seed: u64) -> Report {
     // The agents refer back to the world.
     world.agents.clear();
     Report {
-        violation,
+        violation: violation.map(|text| format!("{text}\n{}", circumstances(&world))),
         trace: std::mem::take(&mut world.trace),
         coverage: std::mem::take(&mut world.coverage),
     }
+}
+
+/// The true state, the history of the advice, and the last status that the operator has read.
+fn circumstances(world: &World) -> String {
+    let view = StatusView { is_wide: true, ..StatusView::default() };
+    let status = world.last_status.as_ref().map(|it| {
+        format!("status of {}, after {:?}:\n{}", it.agent.host, it.last, status_table(it, &view))
+    });
+    format!("{world:?}\n{}\n{}", world.advice.join("\n"), status.unwrap_or_default())
 }

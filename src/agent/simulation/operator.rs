@@ -1,5 +1,6 @@
 //! The simulated operator, who edits the spec and sends requests to the leader agent.
 
+use host::problem::AdvisedCommand;
 use spec::LeaderPreference;
 use tokio::{
     sync::oneshot,
@@ -12,7 +13,7 @@ use wire::agentpb::{
 };
 
 use super::{
-    node::READY_TIMEOUT,
+    node::{BAD_SETTING, READY_TIMEOUT},
     world::{REPAIRS_PER_DAY, SharedWorld, TICK, World},
 };
 use crate::{progress::Origin, requests::Call};
@@ -20,6 +21,11 @@ use crate::{progress::Origin, requests::Call};
 /// The `--timeout` of every request.
 pub(super) const TIMEOUT_MS: u64 = 20_000;
 pub(super) const GOOD_SETTING: u32 = 10_000;
+/// Longer than any time limit of the agents that applies while all hosts are up.
+pub(super) const OPERATION_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Selects advice that the operator never sees, as if its rule were missing.
+pub(super) type Withheld = fn(&AdvisedCommand) -> bool;
 
 pub(super) struct Operator {
     pub(super) world: SharedWorld,
@@ -28,12 +34,27 @@ pub(super) struct Operator {
     /// The file lists this many nodes.
     pub(super) size: usize,
     pub(super) incarnations: Vec<u64>,
+    pub(super) withheld: Withheld,
 }
 
 impl Operator {
-    pub(super) fn new(world: SharedWorld) -> Self {
+    pub(super) fn new(world: SharedWorld, withheld: Withheld) -> Self {
         let size = world.lock().nodes.len();
-        Self { world, setting: GOOD_SETTING, size, incarnations: vec![1; size] }
+        Self { world, setting: GOOD_SETTING, size, incarnations: vec![1; size], withheld }
+    }
+
+    /// Discards the edits that the agents have not recorded, and so cannot advise on. Also corrects a
+    /// bad setting.
+    pub(super) fn reset_spec(&mut self) {
+        let text = self.world.lock().log.state().spec.as_ref().unwrap().text.clone();
+        let values = |key: &str| {
+            Vec::from_iter(text.lines().filter_map(|it| it.strip_prefix(key)?.parse::<u64>().ok()))
+        };
+        let incarnations = values("incarnation = ");
+        self.size = incarnations.len();
+        self.incarnations[..self.size].copy_from_slice(&incarnations);
+        let setting = u32::try_from(values("defaults.flags.snapshot-count = ")[0]).unwrap();
+        self.setting = if setting == BAD_SETTING { GOOD_SETTING } else { setting };
     }
 
     pub(super) fn apply(&self) -> Call {
@@ -85,6 +106,22 @@ impl Operator {
         send(&self.world, call)
     }
 
+    /// Sends a request, and waits until the agents have finished with it.
+    pub(super) async fn command(&self, call: Call) -> Response {
+        let response = timeout(OPERATION_MAX, self.send(call)).await.expect("R19: a request ends");
+        self.await_idle().await;
+        response.unwrap_or_default()
+    }
+
+    pub(super) async fn await_idle(&self) {
+        if !self.wait_until(OPERATION_MAX, World::is_idle).await {
+            let world = self.world.lock();
+            let state = world.log.state();
+            let phase = state.recovery.as_ref().map(|it| it.phase);
+            panic!("R19: an operation never ends: recovery {phase:?}, goal {:?}", state.goal);
+        }
+    }
+
     /// Checks the condition after every commit and tick. Returns whether it held in time.
     pub(super) async fn wait_until(
         &self,
@@ -108,6 +145,7 @@ impl Operator {
 pub(super) struct Response {
     pub(super) text: String,
     pub(super) succeeded: bool,
+    pub(super) was_refused: bool,
 }
 
 /// Sends a request. The receiver closes if there is no leader or it crashes.
@@ -120,18 +158,22 @@ pub(super) fn send(shared: &SharedWorld, call: Call) -> oneshot::Receiver<Respon
     };
     let (router, shared) = (agent.router.clone(), shared.clone());
     world.spawner.spawn(&agent.crashed, async move {
-        let (succeeded, text) =
+        let (outcome, text) =
             match Box::pin(router.to_leader(call, Origin::Agent, "operator")).await {
                 Ok(lines) => {
                     let mut ends = lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End);
-                    let last =
-                        ends.next().await.map(|it| (it.outcome() == Outcome::Converged, it.text));
-                    last.unwrap_or_else(|| (false, "the leader changed".to_owned()))
+                    let last = ends.next().await.map(|it| (it.outcome(), it.text));
+                    last.unwrap_or_else(|| (Outcome::Failed, "the leader changed".to_owned()))
                 }
-                Err(status) => (false, status.message().to_owned()),
+                Err(status) if status.code() == tonic::Code::Unavailable => {
+                    (Outcome::NoQuorum, status.message().to_owned())
+                }
+                Err(status) => (Outcome::Refused, status.message().to_owned()),
             };
         shared.lock().note(format_args!("response: {text}"));
-        drop(sender.send(Response { text, succeeded }));
+        let succeeded = outcome == Outcome::Converged;
+        let was_refused = matches!(outcome, Outcome::Refused | Outcome::BadSpec);
+        drop(sender.send(Response { text, succeeded, was_refused }));
     });
     receiver
 }

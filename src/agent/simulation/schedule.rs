@@ -96,7 +96,7 @@ pub(super) async fn run(operator: &mut Operator) {
     }
     world.lock().elect();
     operator.wait_until(TRIGGER_MAX, |world| world.log.state().group.leader.is_some()).await;
-    heal::converge(operator).await;
+    heal::form(operator).await;
     // Repairs must work while a rolled-back setting is pending, which chance alone rarely arranges.
     if world.lock().rng.random_ratio(1, 4) {
         operator.setting = BAD_SETTING;
@@ -169,7 +169,7 @@ async fn await_trigger(operator: &Operator) {
         1 | 2 => 1..25,
         3 => {
             delay(world, 1000..6000).await;
-            operator.wait_until(TRIGGER_MAX, heal::is_idle).await;
+            operator.wait_until(TRIGGER_MAX, World::is_idle).await;
             return;
         }
         _ => {

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use super::run;
+use host::problem::AdvisedCommand;
+
+use super::{Report, advice::DEAD_END, operator::Withheld, run, run_without};
 
 /// The quick run must reach each of these, or its checks would pass without having been tested.
 const REQUIRED_COVERAGE: [&str; 14] = [
@@ -64,6 +66,22 @@ fn schedules_are_safe_and_converge() {
     }
     for situation in REQUIRED_COVERAGE {
         assert!(coverage.contains_key(situation), "no schedule reached: {situation}");
+    }
+}
+
+#[test]
+fn missing_advice_fails_a_schedule_r19() {
+    let kinds: [(&str, Withheld); 3] = [
+        ("apply", |it| matches!(it, AdvisedCommand::Apply { .. })),
+        ("recover", |it| matches!(it, AdvisedCommand::Recover { .. })),
+        ("undrain", |it| matches!(it, AdvisedCommand::Undrain { .. })),
+    ];
+    for (kind, withheld) in kinds {
+        let depends_on_it = |seed| {
+            let Report { violation, coverage, .. } = run_without(seed, withheld);
+            violation.is_some() && coverage.contains(DEAD_END) && run(seed).violation.is_none()
+        };
+        assert!((0..250).any(depends_on_it), "no schedule needs the advice to {kind}");
     }
 }
 

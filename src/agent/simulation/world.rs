@@ -26,7 +26,7 @@ use super::{
     executor::Spawner,
     node::{Link, Node},
 };
-use crate::requests::RequestRouter;
+use crate::{requests::RequestRouter, status::StatusReport};
 
 pub(super) const TICK: Duration = Duration::from_millis(200);
 pub(super) const STATE_DIR: &str = "/simulated/agent";
@@ -57,6 +57,9 @@ pub(super) struct World {
     /// The number of unfinished patch jobs.
     pub(super) patch_jobs: usize,
     pub(super) trace: Vec<String>,
+    /// The advice that the operator has read, and the commands that followed.
+    pub(super) advice: Vec<String>,
+    pub(super) last_status: Option<StatusReport>,
     pub(super) coverage: BTreeSet<&'static str>,
 }
 
@@ -106,12 +109,26 @@ impl World {
             rounds_since_step: 0,
             patch_jobs: 0,
             trace: Vec::new(),
+            advice: Vec::new(),
+            last_status: None,
             coverage: BTreeSet::new(),
         }
     }
 
     pub(super) fn note(&mut self, text: impl Display) {
         self.trace.push(format!("{:8} ms  {text}", self.started.elapsed().as_millis()));
+    }
+
+    pub(super) fn note_advice(&mut self, text: String) {
+        if self.advice.last() != Some(&text) {
+            self.note(format_args!("the operator {text}"));
+            self.advice.push(text);
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        let state = self.log.state();
+        state.goal.is_none() && state.recovery.is_none()
     }
 
     pub(super) fn duration(&mut self, range_ms: Range<u64>) -> Duration {

@@ -1,7 +1,7 @@
 //! Reports the state of a fake node as a real host would.
 
 use base::Revision;
-use host::{HostFacts, MemberReport};
+use host::{HostFacts, LastExit, MemberReport};
 use plan::{
     Compatibility, Fact, Health, Member, MemberStatus, NodeObservation, Process, Role,
     RunningProcess,
@@ -9,7 +9,7 @@ use plan::{
 
 use super::FakeMachine;
 use crate::simulation::{
-    node::{Node, ProcessState, RESTART_LIMIT},
+    node::{BAD_SETTING, Node, ProcessState, RESTART_LIMIT, setting},
     world::World,
 };
 
@@ -56,6 +56,9 @@ impl FakeMachine {
             health,
             reason,
             restarts: node.exits.into(),
+            pid: i32::try_from(node.pid).ok().filter(|_| node.is_alive()),
+            role: observation.status.known().map(|it| format!("{:?}", it.role).to_lowercase()),
+            last_exit: last_exit(node),
             ..host::unknown_member(&node.name)
         };
         HostFacts {
@@ -112,6 +115,19 @@ fn process(node: &Node) -> (Process, &'static str) {
         }
         ProcessState::BackingOff { .. } => (Process::CrashLoop { launch, ended }, "crash-loop"),
     }
+}
+
+fn last_exit(node: &Node) -> Option<LastExit> {
+    let has_bad_setting = setting(node.launch.as_ref()?) == BAD_SETTING;
+    let cause = match node.process {
+        ProcessState::Removed => "removed",
+        ProcessState::Stopped if node.exits == 0 => "stopped",
+        _ if node.exits == 0 => return None,
+        _ if has_bad_setting => "bad-configuration",
+        _ => "killed",
+    };
+    let (cause, text) = (cause.to_owned(), format!("it exited ({cause})"));
+    Some(LastExit { cause, text, remedy: String::new(), at_ms: 0 })
 }
 
 fn status(world: &World, index: usize) -> Option<MemberStatus> {
