@@ -1,11 +1,14 @@
 //! R19 as a random walk on the production profile. Each step starts an operation, disturbs it with up
-//! to two accidents, and then follows only the printed advice.
+//! to two accidents, and then follows only the printed advice. During a partial failure, it also
+//! checks the claims of `status` (R21).
 //!
 //! The seed decides the cluster and all steps, so `scripts/walk SEED` repeats a failed walk, apart from
 //! the timing of the processes. See docs/internals/testing.md.
 
 mod accidents;
 mod checks;
+mod claims;
+mod links;
 pub(super) mod operator;
 mod steps;
 
@@ -14,7 +17,7 @@ use anyhow::{Context, Result};
 use self::{
     accidents::Site,
     checks::Ledger,
-    steps::{Accident, Operation, Step, Walk},
+    steps::{Accident, Fault, Mix, Operation, Ports, Step, Walk},
 };
 use crate::harness::{
     hosts::{Hosts, Profile},
@@ -90,8 +93,43 @@ fn soak_the_advice_leads_out_of_disturbed_drains() -> Result<()> {
     run(&Walk { server: Kind::Ours, hosts: 3, is_automatic: false, steps: steps.into() })
 }
 
+fn run_each_partial_failure(server: Kind) -> Result<()> {
+    let faults = [
+        Fault::Isolated(15, Ports::All),
+        Fault::Isolated(16, Ports::Peer),
+        Fault::Apart(16, 17, Ports::Peer),
+        Fault::OneWay(15, 16, Ports::All),
+        Fault::HungNode(17),
+        Fault::HungAgent(15),
+        Fault::Loss(16, 20),
+        Fault::Flapping(17),
+    ];
+    let step =
+        |it| Step { operation: Operation::Wait, accidents: vec![(0, Accident::Partial(it))] };
+    run(&Walk { server, hosts: 3, is_automatic: true, steps: faults.map(step).into() })
+}
+
+#[test]
+fn soak_status_is_right_in_each_partial_failure_r21() -> Result<()> {
+    run_each_partial_failure(Kind::Ours)
+}
+
+#[test]
+fn soak_status_is_right_in_each_partial_failure_of_stock_etcd() -> Result<()> {
+    run_each_partial_failure(Kind::Real37)
+}
+
+fn run_random(mix: Mix) -> Result<()> {
+    let (seed, mut random) = soak::random();
+    run(&Walk::generate(seed, &mut random, mix)).with_context(|| format!("seed {seed}"))
+}
+
 #[test]
 fn soak_the_advice_leads_out_of_random_accidents() -> Result<()> {
-    let (seed, mut random) = soak::random();
-    run(&Walk::generate(seed, &mut random)).with_context(|| format!("seed {seed}"))
+    run_random(Mix::All)
+}
+
+#[test]
+fn soak_the_advice_leads_out_of_random_partial_failures() -> Result<()> {
+    run_random(Mix::Partial)
 }

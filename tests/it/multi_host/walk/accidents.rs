@@ -17,8 +17,10 @@ use nix::{
 };
 
 use super::{
+    claims,
+    links::Filter,
     operator,
-    steps::{Accident, Operation, Step},
+    steps::{Accident, Fault, Operation, Step},
 };
 use crate::{
     harness::{
@@ -34,6 +36,8 @@ const TIMEOUT: &str = "20s";
 const COMMAND_MAX: Duration = Duration::from_secs(90);
 /// A partition or a killed agent lasts long enough for an election.
 const OUTAGE: Duration = Duration::from_secs(5);
+/// The time that the agents get to notice a partial failure.
+const SETTLING: Duration = Duration::from_secs(20);
 /// The directories that a snapshot of a host covers.
 const REVERTED: [&str; 2] = ["/var/lib/etcd-manager", "/var/backups/etcd"];
 
@@ -46,12 +50,15 @@ pub(super) struct Site<'a> {
     without_agent: BTreeSet<u8>,
     erased: BTreeSet<u8>,
     cut_off: BTreeSet<u8>,
+    faults: Vec<Fault>,
+    filters: Vec<Filter>,
 }
 
 impl<'a> Site<'a> {
     pub(super) fn new(hosts: &'a mut Hosts, revision: i64) -> Self {
         let [without_agent, erased, cut_off] = Default::default();
-        Self { hosts, revision, commands: Vec::new(), without_agent, erased, cut_off }
+        let (commands, faults, filters) = Default::default();
+        Self { hosts, revision, commands, without_agent, erased, cut_off, faults, filters }
     }
 
     pub(super) fn disturb(mut self, step: &Step) -> Result<()> {
@@ -131,8 +138,38 @@ impl<'a> Site<'a> {
                 self.spawn("apply".to_owned());
             }
             Accident::Second(operation) => self.start(operation)?,
+            Accident::Partial(fault) => self.impair(*fault)?,
         }
         Ok(())
+    }
+
+    fn impair(&mut self, fault: Fault) -> Result<()> {
+        self.filters.extend(Filter::install(self.hosts, fault, self.faults.len())?);
+        self.faults.push(fault);
+        // The operation or an earlier accident may have ended the process.
+        if let Fault::HungNode(number) = fault
+            && let Some(pid) = self.hosts.running_node(number)?
+        {
+            kill(Pid::from_raw(pid), Signal::SIGSTOP).unwrap_or_default();
+        }
+        if let Fault::HungAgent(number) = fault
+            && !self.hosts.is_dead(number)
+        {
+            self.hosts.signal_agent(number, Signal::SIGSTOP)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the claims of `status` during the partial failures, and ends them.
+    fn end_faults(&mut self) -> Result<()> {
+        if self.faults.is_empty() {
+            return Ok(());
+        }
+        sleep(SETTLING);
+        let checked = claims::check(self.hosts, &self.faults);
+        self.filters.drain(..).try_for_each(Filter::remove)?;
+        self.hosts.numbers.iter().try_for_each(|number| self.signal(*number, Signal::SIGCONT))?;
+        checked
     }
 
     /// Powers the hosts off together, applies `fault` to each, and boots them.
@@ -165,13 +202,15 @@ impl<'a> Site<'a> {
     }
 
     /// Provides what R19 assumes: working hosts, and a valid spec file.
-    fn repair(self) -> Result<()> {
-        let Self { hosts, commands, without_agent, erased, cut_off, .. } = self;
+    fn repair(mut self) -> Result<()> {
+        let Self { hosts, without_agent, erased, cut_off, .. } = &mut self;
         if !(without_agent.is_empty() && cut_off.is_empty()) {
             sleep(OUTAGE);
         }
         cut_off.iter().try_for_each(|number| hosts.network.heal(*number))?;
-        without_agent.difference(&erased).try_for_each(|number| hosts.begin_agent(*number))?;
+        without_agent.difference(erased).try_for_each(|number| hosts.begin_agent(*number))?;
+        self.end_faults()?;
+        let Self { hosts, commands, erased, .. } = self;
         erased.iter().try_for_each(|number| hosts.join(*number, Build::This))?;
         for (command, running) in commands {
             let has_returned = || running.is_finished().then_some(()).ok_or("it still runs");

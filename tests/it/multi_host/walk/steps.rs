@@ -66,15 +66,56 @@ pub(super) enum Accident {
     /// Applies a flag with which no node can start.
     BadSetting,
     Second(Operation),
+    Partial(Fault),
+}
+
+/// A partial failure. It lasts until the claims of `status` have been checked.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Fault {
+    /// The first host cannot connect to the second, which can still connect to it.
+    OneWay(u8, u8, Ports),
+    /// Two hosts cannot reach each other.
+    Apart(u8, u8, Ports),
+    /// Only the workstation reaches the host.
+    Isolated(u8, Ports),
+    /// The host loses this percentage of the other hosts' packets.
+    Loss(u8, u8),
+    Flapping(u8),
+    HungNode(u8),
+    HungAgent(u8),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Ports {
+    All,
+    Peer,
+}
+
+/// The accidents that a walk draws from.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Mix {
+    All,
+    Partial,
+}
+
+impl Fault {
+    /// Whether two members certainly exchange no messages. Connections in one direction may suffice.
+    pub(super) fn separates(self, one: u8, other: u8) -> bool {
+        match self {
+            Self::Apart(a, b, _) => [(a, b), (b, a)].contains(&(one, other)),
+            Self::Isolated(host, _) => (one == host) != (other == host),
+            _ => false,
+        }
+    }
 }
 
 impl Walk {
     /// Any twenty consecutive seeds cover each size with each server.
-    pub(super) fn generate(seed: u64, random: &mut StdRng) -> Self {
+    pub(super) fn generate(seed: u64, random: &mut StdRng, mix: Mix) -> Self {
         let server = [Kind::Ours, Kind::Real37, Kind::Ours, Kind::Real35][(seed % 4) as usize];
         let hosts = [3, 1, 3, 5, 3][(seed % 5) as usize];
         let is_automatic = random.random();
-        let mut dice = Dice { random, hosts };
+        let mut dice = Dice { random, hosts, mix };
         let steps = std::iter::repeat_with(|| dice.step()).filter(|it| it.is_covered(hosts));
         Self { server, hosts, is_automatic, steps: steps.take(STEPS).collect() }
     }
@@ -84,7 +125,7 @@ impl Step {
     /// Whether the guarantees cover the step. The only host takes all backups and records with it. A
     /// reverted host has forgotten what it acknowledged, so the others must remember it.
     fn is_covered(&self, hosts: u8) -> bool {
-        use Accident::{KillAgent, LostDisks, Partition, PowerLoss, Reinstall, Revert};
+        use Accident::{KillAgent, LostDisks, Partial, Partition, PowerLoss, Reinstall, Revert};
         let count =
             |is: fn(&Accident) -> bool| self.accidents.iter().filter(|it| is(&it.1)).count();
         if hosts == 1 {
@@ -93,7 +134,13 @@ impl Step {
         let forgetful = count(|it| {
             matches!(
                 it,
-                Revert(_) | Reinstall(_) | LostDisks(_) | Partition(_) | KillAgent(_) | PowerLoss
+                Revert(_)
+                    | Reinstall(_)
+                    | LostDisks(_)
+                    | Partition(_)
+                    | KillAgent(_)
+                    | PowerLoss
+                    | Partial(_)
             )
         });
         count(|it| matches!(it, Revert(_))) == 0
@@ -104,6 +151,7 @@ impl Step {
 struct Dice<'a> {
     random: &'a mut StdRng,
     hosts: u8,
+    mix: Mix,
 }
 
 impl Dice<'_> {
@@ -141,6 +189,9 @@ impl Dice<'_> {
     }
 
     fn accident(&mut self) -> Accident {
+        if self.mix == Mix::Partial || self.random.random_ratio(1, 3) {
+            return Accident::Partial(self.fault());
+        }
         match self.random.random_range(0..11) {
             0 => Accident::PowerLoss,
             1 => Accident::Reboot(self.host()),
@@ -155,6 +206,25 @@ impl Dice<'_> {
             8 => Accident::Interrupt,
             9 => Accident::BadSetting,
             _ => Accident::Second(self.operation()),
+        }
+    }
+
+    fn fault(&mut self) -> Fault {
+        let host = self.host();
+        if self.hosts == 1 {
+            return Fault::HungNode(host);
+        }
+        let offset: u8 = self.random.random_range(1..self.hosts);
+        let other = 15 + (host - 15 + offset) % self.hosts;
+        let ports = if self.random.random_ratio(1, 2) { Ports::All } else { Ports::Peer };
+        match self.random.random_range(0..8) {
+            0 => Fault::OneWay(host, other, ports),
+            1 | 2 => Fault::Apart(host, other, ports),
+            3 => Fault::Isolated(host, ports),
+            4 => Fault::Loss(host, self.random.random_range(5..=40)),
+            5 => Fault::Flapping(host),
+            6 => Fault::HungNode(host),
+            _ => Fault::HungAgent(host),
         }
     }
 
