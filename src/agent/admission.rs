@@ -24,6 +24,7 @@ pub(crate) enum Operation {
     AutoReplacement,
     Defragmentation,
     LeaderTransfer,
+    HungRestart,
     /// Background work on the data: backups, deltas, their repair, and comparisons of members.
     DataUpkeep,
     Upload,
@@ -95,7 +96,7 @@ impl Operation {
             Self::Defragmentation => {
                 &[Superseded, NoCluster, AwaitsRestore, Recovery, Paused, Request, Drain]
             }
-            Self::LeaderTransfer | Self::Drain => &[
+            Self::LeaderTransfer | Self::HungRestart | Self::Drain => &[
                 Superseded,
                 NoCluster,
                 AwaitsRestore,
@@ -181,6 +182,7 @@ mod tests {
             (Operation::AutoReplacement, "Automatic replacement"),
             (Operation::Defragmentation, "Defragmentation"),
             (Operation::LeaderTransfer, "Leader transfer"),
+            (Operation::HungRestart, "Restart of a hung process"),
             (Operation::DataUpkeep, "Scheduled backups, deltas, comparisons"),
             (Operation::Upload, "Uploads"),
         ]

@@ -65,6 +65,7 @@ pub(crate) struct AgentContext {
     interrupted: AtomicU64,
     pub(crate) learners: Learners,
     pub(crate) clocks: Clocks,
+    pub(crate) links: Mutex<PeerLinks>,
     pub(crate) backups: Backups,
     pub(crate) space: Space,
     pub(crate) comparison: Comparisons,
@@ -104,6 +105,7 @@ impl AgentContext {
             interrupted: AtomicU64::new(0),
             learners: Learners::default(),
             clocks: Clocks::default(),
+            links: Mutex::default(),
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),
             comparison: Comparisons::default(),
@@ -290,6 +292,27 @@ pub(crate) struct Backups {
     pub(crate) key_error: Mutex<Option<String>>,
     /// Object store settings from the agent's environment.
     pub(crate) variables: bucket::Variables,
+}
+
+/// The shared state of the link probes.
+#[derive(Debug, Default)]
+pub(crate) struct PeerLinks {
+    /// The last member list that this host has seen.
+    pub(crate) members: Vec<plan::Member>,
+    /// By local node, then by remote node.
+    pub(crate) results: BTreeMap<String, BTreeMap<String, host::Link>>,
+}
+
+impl PeerLinks {
+    /// Takes the member list from the facts, and adds the links to them.
+    pub(crate) fn exchange(&mut self, facts: &mut host::HostFacts) {
+        if let Some(members) = facts.members.known() {
+            self.members.clone_from(members);
+        }
+        for (node, vitals) in &mut facts.vitals {
+            vitals.links = self.results.get(node).cloned().unwrap_or_default();
+        }
+    }
 }
 
 /// The shared state of disk space maintenance.

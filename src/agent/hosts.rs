@@ -23,6 +23,7 @@ use crate::{
         peers::{OBSERVATION_MAX, PeerError},
         refusal::GroupRefusal,
     },
+    health::evidence::Evidence,
 };
 
 /// A member is unhealthy when it is more than this many entries behind the most advanced one.
@@ -62,6 +63,7 @@ pub(crate) async fn observe_here(
     target: ObservationTarget,
 ) -> HostFacts {
     let mut facts = observe_host(&cluster.host, spec, target).await;
+    cluster.links.lock().exchange(&mut facts);
     if let Some(group) = &cluster.group {
         let own = group.superseded.note().into_iter().chain(config_warnings::group_warnings(group));
         facts.warnings.splice(0..0, own);
@@ -199,7 +201,11 @@ pub(crate) fn merge_answers(
         .map(|it| (it.host.clone(), it.facts.as_ref().ok().map(|it| it.credentials.clone())))
         .filter(|(_, found)| *found != Some(plan::HostCredentials::default()))
         .collect();
-    Observation { agent, manager: manager.to_owned(), nodes, members, missing_rights, credentials }
+    let (manager, instabilities) = (manager.to_owned(), Vec::new());
+    let mut merged =
+        Observation { agent, manager, nodes, members, missing_rights, credentials, instabilities };
+    merged.instabilities = Evidence { answers, observation: &merged }.instabilities();
+    merged
 }
 
 /// The etcd permissions that the leader agent lacks. The result comes from the healthy voters on its own
@@ -402,6 +408,7 @@ mod tests {
         HostFacts {
             uploads: Vec::new(),
             kits: [].into(),
+            vitals: [].into(),
             manager: MANAGER.into(),
             identities: [].into(),
             without_key_space: Vec::new(),

@@ -35,6 +35,7 @@ mod escape;
 mod execute;
 mod group;
 mod group_membership;
+mod health;
 pub mod history;
 mod hosts;
 mod init;

@@ -4,6 +4,8 @@
 pub(crate) mod archives;
 pub(crate) mod comparison;
 pub(crate) mod elections;
+pub(crate) mod health_watch;
+pub(crate) mod links;
 pub(crate) mod reachability;
 pub(crate) mod sampling;
 pub(crate) mod slow_leader;

@@ -47,7 +47,8 @@ use crate::{
     group_membership::{address_change, clones, reconcile_group, superseded_check},
     init,
     maintenance::{
-        comparison, elections, reachability::Reachability, sampling, slow_leader, space,
+        comparison, elections, health_watch::HealthWatch, links::Links, reachability::Reachability,
+        sampling, slow_leader, space,
     },
     reconcile::{REQUESTS_MAX, Reconciler},
     recovery::boot_check,
@@ -245,6 +246,8 @@ fn spawn_group_tasks(
     tasks.drive::<clones::CloneCheck>(cluster);
     tasks.drive::<address_change::AddressWatch>(cluster);
     tasks.drive::<Reachability>(cluster);
+    tasks.drive::<Links>(cluster);
+    tasks.drive::<HealthWatch>(cluster);
     let abandoned = group.clone();
     tasks.spawn("group replacement", async move {
         abandoned.requires_restart.notified().await;

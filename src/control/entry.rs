@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The highest entry version that this build reads and writes.
-pub const ENTRY_VERSION: u32 = 17;
+pub const ENTRY_VERSION: u32 = 18;
 /// The entry version that introduced [`UnconfirmedRestart`].
 pub const UNCONFIRMED_RESTART_VERSION: u32 = 6;
 /// The entry version that introduced [`Task::Convert`].
@@ -188,6 +188,8 @@ pub enum Entry {
     Trust(TrustEntry),
     /// A member is being replaced automatically. Since version 7.
     AutoReplaced { node: String, why: String },
+    /// An agent restarts its hung node, if `checked_at` is still the newest event. Since version 18.
+    HungRestart { node: String, checked_at: u64 },
     /// An operator abandoned the previous control group after it lost quorum permanently. Since
     /// version 7.
     #[serde(rename = "group-given-up")]
@@ -419,6 +421,7 @@ impl Entry {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
+            Self::HungRestart { .. } => 18,
             Self::Divergence { .. } | Self::Task { task: Task::StartUnchecked, .. } => 12,
             Self::Recovery(entry) if entry.needs_repair_version() => REPAIR_VERSION,
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,

@@ -6,6 +6,7 @@ pub(crate) mod agents;
 mod divergence;
 mod drain;
 pub(crate) mod events;
+mod hung;
 pub(crate) mod lineage;
 mod recovery;
 mod rejected;
@@ -130,6 +131,9 @@ pub struct ControlState {
     /// Members that were replaced automatically, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replacement>,
+    /// The wall times of the latest restarts of hung processes. Since version 18.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hung_restarts_ms: Vec<u64>,
     /// Outvoted members by node. A record outlives its member until the CORRUPT alarm is cleared. Since version 12.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub divergent: BTreeMap<String, Divergence>,
@@ -383,6 +387,7 @@ impl ControlState {
             | Entry::Left { .. }
             | Entry::Archived { .. }
             | Entry::Event { .. } => self.apply_node_entry(envelope)?,
+            Entry::HungRestart { checked_at, .. } => self.note_hung(*checked_at, envelope.at_ms)?,
             Entry::AutoReplaced { node, why } => self.note_replacement(envelope, node, why),
             Entry::LineageEnded | Entry::Released { .. } => self.end_lineage(envelope)?,
             Entry::Paused { .. } | Entry::Resumed => self.pause_or_resume(envelope),

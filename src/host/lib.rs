@@ -54,6 +54,7 @@ pub use observe::report::{
     ComparisonReport, HostFacts, KitReport, LastExit, MemberReport, UploadReport, describe_health,
     reports_full_quota, serde_name, unknown_member,
 };
+pub use observe::vitals::{Link, LinkState, Vitals};
 pub use observe::{ObservationTarget, observe_host, observe_left_behind};
 pub use probe::Probe;
 pub use probe::alarms::status_has_alarms;

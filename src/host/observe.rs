@@ -11,6 +11,7 @@ mod paths;
 mod peer_tls;
 pub(crate) mod report;
 pub(crate) mod v2_data;
+pub(crate) mod vitals;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::SystemTime};
 
@@ -346,6 +347,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         identities: BTreeMap::new(),
         without_key_space: without_key_space(sources),
         reports: Vec::new(),
+        vitals: vitals::of_nodes(nodes, sources.state, sources.now),
         takes_backup: false,
         lacks_cluster: sources.state.lineage().is_none(),
         uploads: Vec::new(),

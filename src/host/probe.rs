@@ -138,6 +138,10 @@ pub struct Probe {
     pub(crate) run: Option<u64>,
     /// Whether this run has ever answered a linearizable read.
     pub(crate) was_ready: bool,
+    /// When it first did.
+    pub(crate) ready_at: Option<Instant>,
+    /// The ends of the first and the latest of the consecutive status requests that timed out.
+    silence: Option<(Instant, Instant)>,
     /// The result of the linearizable read.
     pub(crate) read: Fact<Result<(), String>>,
     /// The start time of the latest successful linearizable read.
@@ -157,10 +161,18 @@ impl Probe {
         Some((status.term, status.leader?))
     }
 
+    /// For how long every status request has timed out.
+    #[must_use]
+    pub fn silent_for(&self) -> Duration {
+        self.silence.map_or(Duration::ZERO, |(first, last)| last - first)
+    }
+
     fn none(reason: &str) -> Self {
         Self {
             run: None,
             was_ready: false,
+            ready_at: None,
+            silence: None,
             read: Fact::Unknown(reason.to_owned()),
             read_at: None,
             status: Fact::Unknown(reason.to_owned()),
@@ -310,7 +322,9 @@ async fn probe_once(
 ) -> Probe {
     let client = client.clone().with_credential(credential.clone());
     let (started, mut read_at) = (Instant::now(), last.read_at);
-    let (read, status) = futures::join!(client.health(), client.status());
+    let timed_status = async { (client.status().await, Instant::now()) };
+    let (read, (status, ended)) = futures::join!(client.health(), timed_status);
+    let is_silent = status.as_ref().is_err_and(|error| is_timeout(error, ended - started));
     // A learner serves no linearizable read: it is ready when it follows a leader.
     let follows = status.as_ref().is_ok_and(|status| status.is_learner && status.leader.is_some());
     let mut rights = last.rights.clone();
@@ -336,6 +350,8 @@ async fn probe_once(
     Probe {
         run: Some(run.run),
         was_ready: last.was_ready || read.is_ok(),
+        ready_at: last.ready_at.or_else(|| read.is_ok().then_some(ended)),
+        silence: is_silent.then(|| (last.silence.map_or(ended, |(first, _)| first), ended)),
         read: Fact::Known(if spared { Ok(()) } else { read }),
         read_at,
         status: match status {
@@ -345,6 +361,18 @@ async fn probe_once(
         rights,
         measures: Measures::default(),
         client: (*failures == 0 && schedule == ProbeSchedule::Idle).then_some(client),
+    }
+}
+
+/// Whether the process ignored a status request. A TLS error ends a connection attempt before its
+/// time limit, and a login follows an answer.
+fn is_timeout(error: &ClientError, took: Duration) -> bool {
+    match error {
+        ClientError::Deadline { call: "status", .. } => true,
+        ClientError::Unreachable { .. } | ClientError::Lost { .. } => {
+            took >= OPTIONS.connect_timeout
+        }
+        _ => false,
     }
 }
 
@@ -411,6 +439,21 @@ pub(crate) fn forget_rights(nodes: &mut [NodeObservation]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tls_and_authentication_errors_are_not_timeouts() {
+        let late =
+            |call| ClientError::Deadline { call, endpoint: String::new(), limit: ANSWER_MAX };
+        assert!(is_timeout(&late("status"), ANSWER_MAX));
+        assert!(!is_timeout(&late("authenticate"), ANSWER_MAX));
+        assert!(!is_timeout(&ClientError::NoUser, ANSWER_MAX));
+        let failed = ClientError::Unreachable {
+            call: "status",
+            endpoint: String::new(),
+            reason: String::new(),
+        };
+        assert!(is_timeout(&failed, ANSWER_MAX) && !is_timeout(&failed, PAUSE_HOT));
+    }
 
     #[test]
     fn a_node_is_polled_fast_only_while_starting_or_changing() {

@@ -63,6 +63,7 @@ impl PlanFixture {
             members: Fact::Unknown("no member answers".to_owned()),
             missing_rights: None,
             credentials: [].into(),
+            instabilities: Vec::new(),
         };
         let history = History {
             lineage: Fact::Known(None),

@@ -24,6 +24,7 @@ mod downgrade;
 mod etcd_version;
 mod forecast;
 mod goals;
+mod instability;
 mod learner;
 mod membership;
 mod mixed;
@@ -37,6 +38,7 @@ mod release;
 mod relocate;
 pub mod render;
 mod restart;
+mod restart_delay;
 mod route;
 mod store_format;
 mod switch;
@@ -52,6 +54,7 @@ pub use account_change::{AccountChange, KeyRange};
 pub use action::{Action, NoteKind, Plan};
 pub use comparison::{Digest, HashResponse, HashVerdict, Majority};
 pub use downgrade::spec_for_learner;
+pub use instability::Instability;
 pub use observation::{
     AgentState, Compatibility, DataDir, DataFormat, Fact, Health, History, HostCredentials, Member,
     MemberStatus, MoveTarget, NodeObservation, Observation, PastNode, Process, Role,

@@ -10,6 +10,8 @@ use base::{ClusterId, Index, MemberId, Revision, Term};
 use serde::{Deserialize, Serialize};
 use spec::{DataPaths, Launch, Lineage, Relocation};
 
+use crate::instability::Instability;
+
 /// The result of observing one thing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -43,6 +45,7 @@ pub struct Observation {
     pub missing_rights: Option<Fact<String>>,
     /// The credentials on each host, if the spec declares users. `None` for an unreachable host.
     pub credentials: BTreeMap<String, Option<HostCredentials>>,
+    pub instabilities: Vec<Instability>,
 }
 
 /// The credentials that the spec names on one host.

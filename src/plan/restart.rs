@@ -274,8 +274,8 @@ fn whose(ill: &[&str]) -> String {
     }
 }
 
-/// Sorts restarts: unhealthy nodes first, then the canary, then zone by zone. The leader's zone
-/// comes last, and the leader last within it.
+/// Sorts restarts: unhealthy and unstable nodes first, then the canary, then zone by zone. The
+/// leader's zone comes last, and the leader last within it.
 pub(crate) fn restart_order(
     assessment: &Assessment<'_>,
     nodes: &mut [&NodeSpec],
@@ -298,6 +298,7 @@ pub(crate) fn restart_order(
         .map(|node| {
             let key = (
                 is_healthy(&node.name),
+                !assessment.observation.instabilities.iter().any(|it| it.involves(&node.name)),
                 assessment.spec.update.canary.as_ref() != Some(&node.name),
                 Some(node.name.as_str()) == leader,
                 zone(node).is_some() && zone(node) == leading,

@@ -195,6 +195,8 @@ pub struct Supervise {
     pub stop_timeout: Duration,
     /// How long a started node may take to answer a linearizable read.
     pub ready_timeout: Duration,
+    /// How long a process may hang before it is restarted. `None` disables that.
+    pub restart_hung_after: Option<Duration>,
 }
 
 /// `[maintenance]`, `[apply]` and `[hooks]`

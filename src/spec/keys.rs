@@ -274,6 +274,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Time between SIGTERM and SIGKILL when a node is stopped."),
     key(Table::Supervise, "ready-timeout", Kind::Duration, "`\"60s\"`",
         "How long a started node may take to answer a linearizable read."),
+    key(Table::Supervise, "restart-hung-after", Kind::Duration, "never",
+        "Restart a node that has answered neither its own agent nor the other hosts for this long, while the other voters have a quorum."),
     key(Table::Role, "name", Kind::Text, "required",
         "Name of an etcd role. `apply` gives it exactly the permissions below."),
     key(Table::Role, "read-write", Kind::Words, "none",

@@ -148,6 +148,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (11, backup::has_stores_or_keys(raw.section(Table::Backup))),
         (16, raw.section(Table::Backup).given("include-ca").is_some()),
         (17, raw.nodes.iter().any(|node| node.given(crate::placement::LEADER).is_some())),
+        (18, raw.section(Table::Supervise).given("restart-hung-after").is_some()),
         (13, raw.has_units() || metrics::has_only_a_port(raw.section(Table::Agent))),
     ];
     added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)
@@ -207,6 +208,7 @@ fn supervise(section: &Section, report: &mut Report<'_>) -> Supervise {
         restart_window: duration("restart-window", Duration::from_secs(600)),
         stop_timeout: duration("stop-timeout", Duration::from_secs(30)),
         ready_timeout: duration("ready-timeout", Duration::from_secs(60)),
+        restart_hung_after: section.duration("restart-hung-after").map(|given| *given.value),
     };
     if supervise.backoff_min > supervise.backoff_max {
         let location = section.given("backoff-min").or_else(|| section.given("backoff-max"));

@@ -242,6 +242,7 @@ fn a_table_needs_the_build_that_knows_it_even_if_it_is_empty() {
         ("[log]", 1),
         ("[auth]", 4),
         ("[recovery]", 7),
+        ("[supervise]\nrestart-hung-after = '1m'", 18),
         ("[space]\n# auto = true", 10),
         ("[backup]\nto = \"/b\"\njitter = \"1s\"", 10),
     ] {

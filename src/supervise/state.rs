@@ -2,11 +2,14 @@
 
 use disk::Disk;
 use spec::Launch;
+use tokio::time::{Duration, Instant};
 
 use crate::{
     exits::{Cause, ExitAction, classify, exit_text},
     record::{ExitRecord, NodeDir, Record, RunRecord, StopRecord},
 };
+
+const CRASH_WINDOW: Duration = Duration::from_secs(60);
 
 /// A node as its supervisor sees it.
 #[derive(Debug, Clone)]
@@ -14,6 +17,8 @@ pub struct NodeState {
     pub phase: Phase,
     /// Automatic restarts since the last requested start.
     pub restarts: u64,
+    /// The times of the latest crashes since that start.
+    pub crashes: Vec<Instant>,
     /// The last exit, if there was one.
     pub last_end: Option<EndSeen>,
     /// The error that has prevented a restart since that exit.
@@ -24,6 +29,32 @@ pub struct NodeState {
 }
 
 impl NodeState {
+    /// The number of crashes in the last minute.
+    #[must_use]
+    pub fn recent_crashes(&self) -> usize {
+        self.crashes.iter().filter(|at| at.elapsed() < CRASH_WINDOW).count()
+    }
+
+    /// Records an exit. A stop or a refusal to start is not a crash.
+    pub(crate) fn note_exit(&mut self, end: EndSeen) {
+        let is_crash = matches!(
+            end.cause,
+            Cause::OutOfMemory
+                | Cause::Panicked
+                | Cause::Killed
+                | Cause::LeftQuietly
+                | Cause::DiskFull
+                | Cause::RecordUnwritable
+                | Cause::Failed
+                | Cause::Unknown
+        );
+        self.crashes.retain(|at| at.elapsed() < CRASH_WINDOW);
+        if is_crash && self.last_end.as_ref().is_none_or(|last| last.run != end.run) {
+            self.crashes.push(Instant::now());
+        }
+        self.last_end = Some(end);
+    }
+
     /// Explains why the node is not running: its last exit, and any error since.
     #[must_use]
     pub fn ended(&self) -> Option<String> {
@@ -110,7 +141,14 @@ pub fn left_behind(dir: &NodeDir, disk: &dyn Disk) -> NodeState {
     };
     let held = last_end.as_ref().is_some_and(|end| end.cause == Cause::Removed);
     let phase = if held && matches!(phase, Phase::Stopped) { Phase::Held } else { phase };
-    NodeState { phase, restarts: 0, last_end, obstacle: None, is_looked_at: true }
+    NodeState {
+        phase,
+        restarts: 0,
+        crashes: Vec::new(),
+        last_end,
+        obstacle: None,
+        is_looked_at: true,
+    }
 }
 
 impl EndSeen {

@@ -90,6 +90,7 @@ impl Supervisor {
         let first = NodeState {
             phase: Phase::Stopped,
             restarts: recorded.restarts,
+            crashes: Vec::new(),
             last_end: None,
             obstacle: None,
             is_looked_at: false,
@@ -247,7 +248,10 @@ impl Task {
             Phase::Foreign { .. } | Phase::Stopped | Phase::Held | Phase::BackingOff { .. } => {}
         }
         self.history.forget();
-        self.publish.send_modify(|state| state.restarts = 0);
+        self.publish.send_modify(|state| {
+            state.restarts = 0;
+            state.crashes.clear();
+        });
         self.launch(config).await
     }
 

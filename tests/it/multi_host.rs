@@ -32,6 +32,7 @@ mod kubernetes;
 mod left_behind;
 mod matrix;
 mod network_faults;
+mod partial_failures;
 mod paths;
 mod patroni;
 mod pause;

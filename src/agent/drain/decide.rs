@@ -31,6 +31,8 @@ pub(crate) enum Obstacle {
     WithoutData(String),
     #[error("the member list differs from the members that the agents manage")]
     Members,
+    #[error("{0}")]
+    Unstable(plan::Instability),
 }
 
 /// Whether etcd or the control group has no quorum without the host, even if all others are healthy.
@@ -45,7 +47,7 @@ fn voting_hosts(state: &ControlState) -> impl Iterator<Item = &String> {
     state.group.voters.iter().filter_map(|id| Some(&state.group.agents.get(id)?.host))
 }
 
-/// R11: every voting agent must answer, and every voter on another host must be healthy.
+/// R11: every voting agent must answer, and every voter on another host must be healthy and stable.
 pub(crate) fn check(state: &ControlState, drain: &Drain, survey: &Survey) -> Result<(), Obstacle> {
     if let Some(host) = voting_hosts(state).find(|host| !survey.reachable.contains(*host)) {
         return Err(Obstacle::Unreachable(host.clone()));
@@ -61,7 +63,9 @@ pub(crate) fn check(state: &ControlState, drain: &Drain, survey: &Survey) -> Res
     if listed.is_some_and(|listed| listed != voters.len()) {
         return Err(Obstacle::Members);
     }
-    Ok(())
+    let mut all = observation.instabilities.iter();
+    let remaining = all.find(|it| !drain.nodes.iter().any(|node| it.involves(node)));
+    remaining.map_or(Ok(()), |it| Err(Obstacle::Unstable(it.clone())))
 }
 
 /// Checks that the nodes have caught up. Nodes that an operator has stopped are ignored.
@@ -223,6 +227,15 @@ mod tests {
         assert_eq!(check(&state, &drain, &stale), Err(Obstacle::Unreachable("n4".into())));
         fixture.make_unhealthy("n5", "2000 entries behind");
         check(&state, &drain, &survey(&fixture)).unwrap_err();
+    }
+
+    #[test]
+    fn a_drain_waits_for_crashes_only_on_other_hosts() {
+        let (mut fixture, state, drain) = cluster(3);
+        for (node, waits) in [("n1", false), ("n2", true)] {
+            fixture.observation.instabilities = vec![plan::Instability::Crashing(node.into())];
+            assert_eq!(check(&state, &drain, &survey(&fixture)).is_err(), waits);
+        }
     }
 
     #[test]

@@ -92,6 +92,7 @@ mod tests {
         let mut state = NodeState {
             phase: Phase::Stopped,
             restarts: 0,
+            crashes: Vec::new(),
             last_end: None,
             obstacle: None,
             is_looked_at: false,

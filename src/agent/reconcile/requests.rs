@@ -205,6 +205,9 @@ impl Reconciler {
         {
             return Some(StepOutcome::Wait(format!("{} holds the drain lock", drain.holder())));
         }
+        if let Some(found) = prospect.plan.awaited_instability(goal, prospect.observation) {
+            return Some(StepOutcome::Wait(found.to_string()));
+        }
         let defragmenting = self.cluster.defragmenting();
         // A member looks unhealthy during defragmentation, and might be restarted for that.
         let concerns = |node: &str| prospect.chosen.subject().is_some_and(|(_, it)| it == node);

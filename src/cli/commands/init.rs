@@ -236,6 +236,10 @@ every = "1h"
 [space]
 auto = true
 
+# Restart a node that answers no host for this long, while the others have a quorum.
+[supervise]
+restart-hung-after = "1m"
+
 # Prometheus metrics at http://HOST:2377/metrics, without authentication.
 [agent]
 metrics = ":2377"

@@ -13,6 +13,7 @@ use crate::{
 
 /// Events kept.
 const EVENTS_MAX: usize = 500;
+const HUNG_RESTART: &str = "restarting: it has not answered any host for `restart-hung-after`";
 
 /// A decision, action or observation in the event history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +112,7 @@ impl ControlState {
             Entry::LeaderElected { term, .. } => {
                 ("leader", format!("became the leader agent in term {term}"), "done")
             }
+            Entry::HungRestart { .. } => ("node", HUNG_RESTART.to_owned(), "begun"),
             Entry::AutoReplaced { .. } => ("recovery", "automatic replacement".to_owned(), "begun"),
             Entry::GroupAbandoned { group, .. } => {
                 ("agent", format!("replaced control group {group:x} with a new group"), "done")
@@ -121,16 +123,9 @@ impl ControlState {
             _ => return None,
         };
         let (why, result) = self.circumstances(&envelope.entry);
-        Some(Event {
-            kind: kind.to_owned(),
-            host: self.host_of(&envelope.entry),
-            node: node_of(&envelope.entry),
-            what,
-            why,
-            outcome: outcome.to_owned(),
-            result,
-            ..Event::default()
-        })
+        let (host, node) = (self.host_of(&envelope.entry), node_of(&envelope.entry));
+        let (kind, outcome) = (kind.to_owned(), outcome.to_owned());
+        Some(Event { kind, host, node, what, why, outcome, result, ..Event::default() })
     }
 
     /// Returns the `why` and `result` fields of the entry's event.
@@ -159,7 +154,9 @@ impl ControlState {
     fn host_of(&self, entry: &Entry) -> String {
         let host = match entry {
             Entry::Agent { host, .. } => Some(host.clone()),
-            Entry::Event { node, .. } => self.node(node).and_then(|record| record.host.clone()),
+            Entry::Event { node, .. } | Entry::HungRestart { node, .. } => {
+                self.node(node).and_then(|record| record.host.clone())
+            }
             Entry::LeaderElected { member, .. } => self.host_of_agent(*member),
             _ => self.group.leader.and_then(|leader| self.host_of_agent(leader.member)),
         };
@@ -220,6 +217,7 @@ fn node_of(entry: &Entry) -> String {
     match entry {
         Entry::Joined { node, .. }
         | Entry::AutoReplaced { node, .. }
+        | Entry::HungRestart { node, .. }
         | Entry::Divergence { node, .. }
         | Entry::Promoted { node }
         | Entry::Left { node, .. }

@@ -276,3 +276,12 @@ fn started(node: &str, data_dir: &str) -> Entry {
     let data_dir = data_dir.into();
     task_entry(node, Task::Start { data_dir, wal_dir: None, epoch: 1, launch: None })
 }
+
+#[test]
+fn only_one_of_two_simultaneous_hung_restarts_takes_effect_r11() {
+    let mut state = ControlState::default();
+    let restart = |node: &str| envelope(Entry::HungRestart { node: node.into(), checked_at: 0 });
+    state.apply(&restart("n1")).unwrap();
+    state.apply(&restart("n2")).unwrap_err();
+    assert_eq!(state.hung_restarts_ms.len(), 1);
+}

@@ -8,6 +8,7 @@ use supervise::{NodeState, Phase, discover, process::ProcessId};
 
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
+    observe::vitals::Vitals,
     probe::{Probe, measures::Measures},
     problem::{Problem, ProblemCode},
 };
@@ -26,6 +27,9 @@ pub struct HostFacts {
     pub members: Fact<Vec<Member>>,
     /// Details of the same nodes, for `status`.
     pub reports: Vec<MemberReport>,
+    /// Their recent history and links, by node. Older agents send none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vitals: BTreeMap<String, Vitals>,
     /// Whether the agent is working on a backup, which may read a member's whole database.
     #[serde(default)]
     pub takes_backup: bool,

@@ -95,7 +95,7 @@ impl Task {
         self.live = live;
         self.publish.send_modify(|state| {
             state.phase = phase;
-            state.last_end = Some(observed);
+            state.note_exit(observed);
             state.obstacle = None;
         });
         for answer in self.stop_answers.drain(..) {

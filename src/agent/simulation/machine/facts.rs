@@ -70,6 +70,7 @@ impl FakeMachine {
             takes_backup: false,
             uploads: Vec::new(),
             kits: [].into(),
+            vitals: [].into(),
             recorder_warnings: Vec::new(),
             backup_key_error: None,
             without_key_space: Vec::new(),

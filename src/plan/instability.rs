@@ -1,0 +1,29 @@
+//! The reasons not to rely on voters that are healthy at the moment.
+
+use std::fmt;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Instability {
+    Crashing(String),
+    /// Neither node can connect to the other's peer port.
+    Severed(String, String),
+}
+
+impl Instability {
+    #[must_use]
+    pub fn involves(&self, node: &str) -> bool {
+        match self {
+            Self::Crashing(one) => one == node,
+            Self::Severed(one, other) => one == node || other == node,
+        }
+    }
+}
+
+impl fmt::Display for Instability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Crashing(node) => write!(f, "{node} has crashed repeatedly in the last minute"),
+            Self::Severed(one, other) => write!(f, "{one} and {other} cannot reach each other"),
+        }
+    }
+}
