@@ -73,7 +73,7 @@ pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use group_membership::catch_up::STATE_IS_BEHIND;
 pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;
-pub use requests::drain::DRAIN_INTERRUPTS;
+pub use requests::drain::{DRAIN_INTERRUPTS, DRAIN_INTERRUPTS_CODE};
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
 pub use status::rebuild::RebuildReport;

@@ -139,6 +139,13 @@ impl ProgressSender {
         self.send(last).await;
     }
 
+    /// Ends with a refusal that the client recognises by its code.
+    pub(crate) async fn refuse(&self, code: &str, text: String) {
+        tracing::warn!("{text}");
+        let (end, code) = (self.line(Kind::End, text), code.to_owned());
+        self.send(Progress { outcome: Outcome::Refused.into(), code, ..end }).await;
+    }
+
     /// Ends with the text of a success or a failure.
     pub(crate) async fn finish(&self, result: Result<String, String>) {
         match result {

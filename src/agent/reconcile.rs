@@ -94,6 +94,8 @@ pub(crate) struct Reconciler {
 pub(crate) enum StepOutcome {
     Again,
     Wait(String),
+    /// The time limit has passed. Unless the goal is deferred, it fails with this reason.
+    TimedOut(String),
     Over(GoalOutcome, String),
 }
 
@@ -239,6 +241,9 @@ impl Reconciler {
                 self.active = Some(active);
                 Ok(Some(TICK_WAITING))
             }
+            StepOutcome::TimedOut(reason) => {
+                self.end_goal(active, GoalOutcome::Failed, reason).await.map(|()| None)
+            }
             StepOutcome::Over(outcome, reason) => {
                 self.end_goal(active, outcome, reason).await?;
                 Ok(None)
@@ -298,8 +303,7 @@ impl Reconciler {
         };
         if late {
             let reason = format!("timed out before this step: {}", first.action);
-            let outcome = StepOutcome::Over(GoalOutcome::Failed, reason);
-            return Ok(self.defer(&goal, outcome).await);
+            return Ok(self.defer(&goal, StepOutcome::TimedOut(reason)).await);
         }
         // R11: after one failed transfer, the leader is restarted anyway.
         let skip = matches!(first.action, Action::MoveLeader { .. }) && self.moves_tried > 0;

@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use host::problem::ProblemCode;
 use ops::{
     ca_archive,
     certificates::{self, Contact},
@@ -128,10 +129,11 @@ pub(crate) async fn await_departures(
     let deadline = tokio::time::Instant::now() + DEPARTURE_MAX;
     while let Ok(status) = connect::status(&mut agent).await
         && !status.removed
-        && let Some(note) = status.notes.iter().find(|it| it.ends_with(agent::HOST_IS_LEAVING))
+        && let Some(leaving) =
+            status.problems().into_iter().find(|it| it.code == ProblemCode::HostLeaving)
     {
         if tokio::time::Instant::now() >= deadline {
-            return ui.error(&format!("warning: {note}"));
+            return ui.error(&format!("warning: {leaving}"));
         }
         tokio::time::sleep(DEPARTURE_MAX / 30).await;
     }

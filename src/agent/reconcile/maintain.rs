@@ -44,13 +44,17 @@ impl Restarts {
 impl Reconciler {
     /// Defers an apply that failed while a host is unreachable or drained. It resumes automatically.
     pub(crate) async fn defer(&self, goal: &Goal, outcome: StepOutcome) -> StepOutcome {
-        let StepOutcome::Over(GoalOutcome::Failed, reason) = outcome else { return outcome };
+        let (reason, has_timed_out) = match outcome {
+            StepOutcome::TimedOut(reason) => (reason, true),
+            StepOutcome::Over(GoalOutcome::Failed, reason) => (reason, false),
+            other => return other,
+        };
         // A rollback has already failed the goal, and a retry would fail again.
         if self.cluster.control.state().goal.is_none() {
             return StepOutcome::Over(GoalOutcome::Failed, reason);
         }
         if let (Some(drain), Goal::Converge(_)) = (&self.cluster.control.state().drain, goal)
-            && reason.starts_with("timed out")
+            && has_timed_out
         {
             let text = format!(
                 "{reason}; this resumes automatically after the drain of {}. To end the drain, run `etcd-manager {}`",

@@ -105,7 +105,7 @@ pub(crate) fn without_steps(
     }
     let waiting = plan.notes_of(NoteKind::Wait);
     if late {
-        return StepOutcome::Over(GoalOutcome::Failed, format!("timed out: {waiting}"));
+        return StepOutcome::TimedOut(format!("timed out: {waiting}"));
     }
     StepOutcome::Wait(waiting)
 }
@@ -208,11 +208,8 @@ impl Reconciler {
             return Ok(None);
         }
         if Instant::now() >= active.deadline {
-            let outcome = StepOutcome::Over(
-                GoalOutcome::Failed,
-                format!("timed out before the restart of {node} was confirmed"),
-            );
-            return Ok(Some(self.defer(goal, outcome).await));
+            let reason = format!("timed out before the restart of {node} was confirmed");
+            return Ok(Some(self.defer(goal, StepOutcome::TimedOut(reason)).await));
         }
         let description = format!("resume the restart of {node}");
         let reason = unconfirmed.failure.clone().map_or_else(

@@ -21,7 +21,9 @@ use crate::{
     requests::requester,
 };
 
-/// Part of the refusal that an operator can overrule. The command line recognises it.
+/// The code of the refusal that an operator can overrule.
+pub const DRAIN_INTERRUPTS_CODE: &str = "drain-interrupts";
+/// Part of that refusal. Do not reword it: older builds have no code, and rely on this text.
 pub const DRAIN_INTERRUPTS: &str = "the other hosts alone have no quorum";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two notes about a wait.
@@ -33,6 +35,8 @@ enum Turn {
     Done(String),
     Wait(String),
     Refused(String),
+    /// Refused unless the operator accepts an interruption.
+    Interrupts,
     Failed(String),
 }
 
@@ -108,6 +112,10 @@ impl Attempts {
             let why = match turn {
                 Ok(Turn::Done(text)) => break (Outcome::Converged, text),
                 Ok(Turn::Refused(why)) => break (Outcome::Refused, cannot(&why)),
+                Ok(Turn::Interrupts) => {
+                    let why = format!("{DRAIN_INTERRUPTS}. To accept the interruption, add --yes");
+                    return progress.refuse(DRAIN_INTERRUPTS_CODE, cannot(&why)).await;
+                }
                 Ok(Turn::Failed(why)) => break (Outcome::Failed, cannot(&why)),
                 Ok(Turn::Wait(why)) => why,
                 Err(error) if error.is_fatal() || matches!(error, ControlError::NotYet { .. }) => {
@@ -262,8 +270,7 @@ impl Attempts {
         // A replacement or recovery in progress reduces the number of voters for a while.
         let is_settled = waiting.is_none() || self.cluster.hosts(spec).len() < 3;
         if drain.interrupts && is_settled && !self.request.allow_interruption {
-            let text = format!("{DRAIN_INTERRUPTS}. To accept the interruption, add --yes");
-            return Some(Turn::Refused(text));
+            return Some(Turn::Interrupts);
         }
         let now = self.cluster.host.settings.clock.wall();
         if let Some(until) = closed_until(&spec.running.windows, now).filter(|_| !self.request.now)

@@ -213,5 +213,7 @@ async fn send(
 async fn interrupts(agent: &mut AgentClient<Channel>, request: &DrainRequest) -> bool {
     let preview = DrainRequest { dry_run: true, ..request.clone() };
     let Ok(mut lines) = send(agent, preview).await else { return false };
-    matches!(lines.message().await, Ok(Some(line)) if line.text.contains(agent::DRAIN_INTERRUPTS))
+    let Ok(Some(line)) = lines.message().await else { return false };
+    // An older agent sends no code, and drops one that it relays.
+    line.code == agent::DRAIN_INTERRUPTS_CODE || line.text.contains(agent::DRAIN_INTERRUPTS)
 }

@@ -24,7 +24,6 @@ use ops::{
     outcome::{Failure, Outcome, USAGE},
     reporter::Output,
 };
-use spec::NodeSpec;
 
 pub(crate) use self::plugin::PluginOutput;
 use crate::{
@@ -125,8 +124,7 @@ pub(crate) async fn run(
         let poll = |limit| fetch::status_within(limit, file, &status.agent_options);
         wait::until_healthy(timeout, file, &*environment.clock, ui, poll)?
     } else {
-        let found = connect::agent_for(file, &status.agent_options).await;
-        let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
+        let mut agent = connect::agent_for(file, &status.agent_options).await?;
         let mut report = connect::status(&mut agent).await?;
         connect::cross_check(&mut report, file, &status.agent_options).await;
         register_and_update(&mut agent, &mut report, file, environment, ui).await;
@@ -160,24 +158,6 @@ fn locate_spec_file(report: &mut StatusReport) {
     if names_file && !Path::new(file).exists() {
         advice.text.push_str(". Use the workstation, because this machine lacks the spec file");
     }
-}
-
-/// Corrects the advice to run `start` if a node has no data to start with.
-fn with_missing_data(failure: Failure, file: &Path) -> Failure {
-    let Some((cause, _)) = failure.text.split_once("; run `etcd-manager start`") else {
-        return failure;
-    };
-    let Ok(spec) = spec::load_despite_errors(file) else { return failure };
-    let is_empty =
-        |node: &&NodeSpec| matches!(node.data_dir.join("member").try_exists(), Ok(false));
-    let Some(node) = spec.nodes.iter().find(is_empty) else { return failure };
-    let text = format!(
-        "{cause}, and {} has no data in {}. If a disk is only unmounted, mount it first. Then run `etcd-manager apply {}`, which starts an agent",
-        node.name,
-        node.data_dir.display(),
-        base::shell::word(&file.to_string_lossy())
-    );
-    Failure::new(failure.code, text)
 }
 
 /// The member with this name, or the members on this host.

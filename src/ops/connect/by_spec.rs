@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use agent::SOCKET;
-use host::{is_local, remote_hosts};
-use spec::{AGENT_PORT, ClusterSpec};
+use host::{is_local, problem::AdvisedCommand, remote_hosts};
+use spec::{AGENT_PORT, ClusterSpec, NodeSpec};
 use tonic::transport::Channel;
 use wire::agentpb::agent_client::AgentClient;
 
@@ -169,8 +169,7 @@ fn missed(
              cluster from `init`, add `--ssh root`, or run `etcd-manager join` on the host first"
         ),
         None if is_embedded || tried.is_empty() => {
-            let command = if has_run_embedded(spec) { "start" } else { "apply" };
-            format!("no agent answers on {socket}; run `etcd-manager {command}` to start one")
+            format!("no agent answers on {socket}{}", how_to_start_embedded(spec))
         }
         None => format!(
             "no agent answers on {socket} or on {tried}; start one on each host with \
@@ -185,4 +184,26 @@ fn missed(
         text = format!("{text}\n{}", unreadable.text);
     }
     Missed { failure: Failure::new(NO_AGENT, text), may_start }
+}
+
+/// The rest of the message about an embedded agent. `start` works only if every node has data.
+fn how_to_start_embedded(spec: &ClusterSpec) -> String {
+    if !has_run_embedded(spec) {
+        return "; run `etcd-manager apply` to start one".to_owned();
+    }
+    let is_empty =
+        |node: &&NodeSpec| matches!(node.data_dir.join("member").try_exists(), Ok(false));
+    let Some(node) = spec.nodes.iter().find(is_empty) else {
+        return "; run `etcd-manager start` to start one".to_owned();
+    };
+    format!(
+        ", and {} has no data in {}\nIf a disk is only unmounted, mount it first. Then run:\n  {}",
+        node.name,
+        node.data_dir.display(),
+        apply(spec)
+    )
+}
+
+fn apply(spec: &ClusterSpec) -> AdvisedCommand {
+    AdvisedCommand::Apply { file: Some(spec.source.display().to_string()) }
 }

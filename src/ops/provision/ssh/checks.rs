@@ -31,6 +31,8 @@ pub(super) struct Findings {
     /// Any problem stops the command before it changes a host.
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// Whether the checks could not run on a host that the command does not need.
+    pub(super) is_skipped: bool,
 }
 
 /// The failed connections of one host, by address.

@@ -252,6 +252,7 @@ impl<'a> Inspection<'a> {
     fn plan(&self, host: &mut Host<'_>) {
         if !self.is_target(host) && host.state.take().is_none() {
             // Another host may be down; replacing it is a reason to add one.
+            host.findings.is_skipped = !host.findings.problems.is_empty();
             let problems = std::mem::take(&mut host.findings.problems).into_iter();
             host.findings.warnings.extend(problems.map(|it| format!("not checked: {it}")));
         }

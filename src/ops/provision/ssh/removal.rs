@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use agent::StatusReport;
+use host::problem::ProblemCode;
 use spec::tls::bare;
 
 use super::{
@@ -124,8 +125,7 @@ async fn check(
         ));
     }
     let is_settled = |report: &&StatusReport| {
-        let is_leaving = |note: &String| note.ends_with(agent::HOST_IS_LEAVING);
-        !report.agents_lack_quorum() && report.converged && !report.notes.iter().any(is_leaving)
+        !report.agents_lack_quorum() && report.converged && !report.has(&ProblemCode::HostLeaving)
     };
     let outside_of = cluster.filter(is_settled).and_then(|report| report.uuid.clone());
     let (directory, host) = ((&survey.dir).into(), session.host.clone());

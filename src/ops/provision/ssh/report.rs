@@ -41,8 +41,7 @@ impl HostPlan {
         }
         let (mut actions, texts): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
         actions.dedup();
-        let is_skipped = host.findings.warnings.iter().any(|it| it.starts_with("not checked"));
-        let idle = if is_skipped { "not checked, no change" } else { "no change" };
+        let idle = if host.findings.is_skipped { "not checked, no change" } else { "no change" };
         let summary = if texts.is_empty() { idle.to_owned() } else { texts.join(", ") };
         let (problems, warnings) = (host.findings.problems.clone(), host.findings.warnings.clone());
         Self { host: host.name().to_owned(), actions, problems, warnings, summary }
