@@ -6,7 +6,7 @@ use host::problem::ProblemCode;
 use ops::{
     ca_archive,
     certificates::{self, Contact},
-    connect::{self, CurrentSpec, old_agent, options::AgentOptions},
+    connect::{self, CurrentSpec, old_agent, options::AgentOptions, ssh_user},
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     planning::{RenderedPlan, plan_of, source},
@@ -101,6 +101,7 @@ pub(crate) async fn apply_loaded(
         deadline_ms: how.deadline.map_or(0, base::millis),
         now: how.now,
     };
+    ui.cluster.clone_from(&loaded.spec.name);
     let lines = agent.apply(request).await?.into_inner();
     let outcome = ui.follow_apply(lines, how.output).await?;
     if outcome.code() == OK {
@@ -154,7 +155,9 @@ pub(crate) async fn preview(
     }
     let (prepared, plan) = planned?;
     let shown = match (setup.output, &plan) {
-        (Output::Text, Some(plan)) => plan.text_for(ui),
+        (Output::Text, Some(plan)) => {
+            ssh_user::fill(&plan.text_for(ui), &ssh_user::option(&loaded.spec.name))
+        }
         (Output::Text, None) => NOT_PLANNED.to_owned(),
         (Output::Json, Some(plan)) if prepared.hosts.is_empty() => plan.json.clone(),
         (Output::Json, _) => {

@@ -47,6 +47,7 @@ pub(crate) async fn agent_to_ask(
         return Ok(agent);
     }
     let loaded = load(file, ui)?;
+    ui.cluster.clone_from(&loaded.spec.name);
     connect::find_or_start_agent(&loaded.spec, agent_options, environment).await
 }
 

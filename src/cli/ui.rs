@@ -45,6 +45,8 @@ pub(crate) struct Ui {
     confirmed_spec: Option<(String, u64)>,
     /// The digest of a spec that this command has derived from the applied one.
     edited_spec: Option<String>,
+    /// The cluster whose SSH user the agents' advice should name; empty if it is unknown.
+    pub(crate) cluster: String,
     progress_format: Output,
     started: Instant,
     last_update: Instant,
@@ -66,6 +68,7 @@ impl Ui {
             options,
             confirmed_spec: None,
             edited_spec: None,
+            cluster: String::new(),
             progress_format: Output::Text,
             started,
             last_update: started,

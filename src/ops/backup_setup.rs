@@ -18,6 +18,7 @@ use toml_edit::{Array, Item, TableLike, Value, value};
 
 use crate::{
     ca_archive::{self, ArchiveError},
+    connect::ssh_user,
     environment::CONFIG_DIR,
     host_files::{FileError, HostFiles, is_single_machine, read_file, write_file},
     outcome::{Failure, REFUSED, USAGE},
@@ -178,7 +179,8 @@ impl BackupSetup {
             if let Err(error) = open_store(url, file, disk)?.probe() {
                 let (file, path) = (shown(file), path.display());
                 let text = format!(
-                    "{file} does not work for {url}: {error}\nNothing was changed. Correct the file. If only the hosts can reach the store, install it untested with `etcd-manager apply --ssh root --copy {file}={path}`"
+                    "{file} does not work for {url}: {error}\nNothing was changed. Correct the file. If only the hosts can reach the store, install it untested:\n  etcd-manager apply {} --copy {file}={path}",
+                    ssh_user::option(&before.name)
                 );
                 return Err(Failure::new(REFUSED, text));
             }

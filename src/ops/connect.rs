@@ -15,6 +15,7 @@ pub mod old_agent;
 pub(crate) mod openssh;
 pub mod options;
 mod probe;
+pub mod ssh_user;
 mod start;
 mod this_host;
 pub mod tunnel;

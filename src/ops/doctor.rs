@@ -14,6 +14,7 @@ use serde::Serialize;
 
 pub use self::print::text;
 use self::survey::{HostResponse, Survey};
+use crate::connect::ssh_user;
 
 /// The checks that need the host's agent, or this command running on the host.
 const ON_HOST: [Check; 6] = [
@@ -79,13 +80,16 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     findings.extend(of_cluster(survey));
     findings.sort_by_key(|finding| (finding.check, std::cmp::Reverse(finding.result)));
     findings.dedup();
-    Diagnosis {
+    let mut diagnosis = Diagnosis {
         schema: 1,
         cluster: survey.spec().map(|spec| spec.name.clone()),
         hosts: survey.hosts.iter().filter(|host| !host.is_empty()).cloned().collect(),
         result: findings.iter().map(|it| it.result).max().unwrap_or(CheckStatus::NotChecked),
         findings,
-    }
+    };
+    let ssh = ssh_user::option(diagnosis.cluster.as_deref().unwrap_or_default());
+    diagnosis.rewrite(|text| ssh_user::fill(text, &ssh));
+    diagnosis
 }
 
 fn agent_finding(survey: &Survey<'_>, host: &str, answer: &HostResponse<HostDiagnosis>) -> Finding {

@@ -90,7 +90,7 @@ dropout() {
 members() {
     expect 0 member add n4 --host 10.0.0.4 --ssh ann --dry-run
     untouched 4
-    expect 4 member add n4 --host 10.0.0.4; mentions 'join'
+    expect 4 member add n4 --host 10.0.0.4; mentions 'ssh ann@.*join'; mentions 'apply --ssh ann'
     firewall 1 'ip saddr 10.0.0.4 tcp dport 2380 drop'
     expect 5 member add n4 --host 10.0.0.4 --ssh ann; mentions '10.0.0.1:2380 .* from 10.0.0.4:'
     firewall 1

@@ -110,6 +110,7 @@ pub(crate) async fn run(
     if let Some(name) = &arguments.confirm {
         ui.confirm_name(&spec.name, Some(name), "recover it")?;
     }
+    ui.cluster.clone_from(&spec.name);
     let job = Job { arguments, spec, file: &file, hosts: &hosts, environment };
     if arguments.lost.is_empty() {
         return Box::pin(job.recover(ui)).await;

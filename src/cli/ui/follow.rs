@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use ops::{
+    connect::ssh_user,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter, outcome_name},
 };
@@ -41,6 +42,7 @@ pub(super) async fn print_progress(
     output: Output,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
+    let ssh = ssh_user::option(&ui.cluster);
     let mut view = View::new(output, ui);
     // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
     let mut interrupts = signal(SignalKind::interrupt())?;
@@ -66,6 +68,7 @@ pub(super) async fn print_progress(
             }
         };
         if let Ok(Some(progress)) = &mut next {
+            progress.text = ssh_user::fill(&progress.text, &ssh);
             progress.elapsed_ms =
                 timeline.stamp(progress.elapsed_ms, base::millis(started.elapsed()));
         }

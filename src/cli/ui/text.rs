@@ -7,7 +7,7 @@ use std::{
 
 use agent::StatusView;
 use control::Event;
-use ops::connect::{self, options::AgentOptions};
+use ops::connect::{self, context, options::AgentOptions, ssh_user};
 
 pub(crate) fn event_line(event: &Event) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
@@ -37,6 +37,7 @@ pub(crate) fn event_line(event: &Event) -> String {
 
 /// A plain view whose suggested commands select the same cluster as `file` and `agent_options`.
 pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView {
+    let ssh_user = ssh_user::known(&cluster_name(file, agent_options).unwrap_or_default());
     let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
     let options = [("--agent", &agent_options.agent), ("--context", &agent_options.tls.context)];
     let options = options.into_iter().filter_map(|(option, value)| {
@@ -46,6 +47,16 @@ pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView 
         file_option: file
             .map(|file| format!("--file {}", base::shell::word(&file.to_string_lossy()))),
         options: options.collect(),
+        ssh_user,
         ..StatusView::default()
     }
+}
+
+/// The name of the selected cluster, as far as this machine's files show it.
+fn cluster_name(file: &Path, agent_options: &AgentOptions) -> Option<String> {
+    if let Ok(Some(selected)) = context::selected(&agent_options.tls) {
+        return Some(selected.cluster_name().to_owned());
+    }
+    let of_file = spec::load_despite_errors(file).ok().map(|spec| spec.name);
+    of_file.or_else(|| Some(context::load().ok()?.current()?.cluster_name().to_owned()))
 }

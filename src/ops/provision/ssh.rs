@@ -34,7 +34,7 @@ use self::{
     session::Session,
 };
 use crate::{
-    connect::options::AgentOptions,
+    connect::{options::AgentOptions, ssh_user},
     environment::Environment,
     outcome::{Failure, REFUSED},
     provision::{enrol, lost_cluster, pending_rebuild, workstation},
@@ -185,6 +185,7 @@ pub async fn prepare(
             &format!("{} holds the agents' CA; keep a safe copy", pki.display()),
         );
     }
+    ssh_user::remember(&spec.name, user);
     transfer::keep(spec, uploads, &*environment.disk)?;
     match route::save(spec, &agent_options.tls) {
         Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),

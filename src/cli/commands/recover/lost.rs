@@ -329,9 +329,10 @@ impl<'a> Run<'a> {
             Some(format!(" {name} {}", base::shell::word(&value?)))
         };
         let options: String = options.into_iter().filter_map(option).collect();
+        let ssh = connect::ssh_user::option(&spec.name);
         let off = spec.nodes.iter().filter(|node| hosts.contains(&node.host));
         let moves = off.zip(1..).map(|(node, number): (_, u32)| {
-            format!("move {} --host NEW-HOST-{number} --ssh root", node.name)
+            format!("move {} --host NEW-HOST-{number} {ssh}", node.name)
         });
         let emptied = plan.voters.iter().filter(|it| plan.serves() && it.class == "LOST");
         let commands = moves.chain(emptied.map(|voter| format!("replace {}", voter.node)));

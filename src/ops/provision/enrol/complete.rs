@@ -20,7 +20,7 @@ use super::{
     tokens::{has_current_file, join_over_ssh, shown},
 };
 use crate::{
-    connect::{self, options::AgentOptions, tunnel},
+    connect::{self, options::AgentOptions, ssh_user, tunnel},
     environment::Environment,
     host_files::HostFiles,
     outcome::{Failure, NO_AGENT, REFUSED},
@@ -126,10 +126,11 @@ pub async fn complete(
     let Some(code) = failures.iter().map(|failure| failure.code).max() else { return Ok(()) };
     let texts: Vec<String> = failures.into_iter().map(|failure| failure.text).collect();
     let last = "The spec was not applied. Afterwards, run this command again.";
+    let option = ssh_user::option(&spec.name);
     let ssh = match (code, PendingRebuild::read(&ledger.pki, &*environment.disk)) {
-        (NO_AGENT, Ok(Some(_))) => " With `--ssh root`, it joins the hosts itself.",
-        (NO_AGENT, _) => " `apply --ssh root` can also join the hosts.",
-        _ => "",
+        (NO_AGENT, Ok(Some(_))) => format!(" With `{option}`, it joins the hosts itself."),
+        (NO_AGENT, _) => format!(" `apply {option}` can also join the hosts."),
+        _ => String::new(),
     };
     Err(Failure::new(code, format!("{}\n{last}{ssh}", texts.join("\n"))))
 }
@@ -250,7 +251,7 @@ impl<'a> Enroller<'a> {
 
     /// The command that makes a host join, with its token file if that is still usable.
     fn join_command(&self, host: &str, options: &str) -> String {
-        let join = join_over_ssh(host) + options;
+        let join = join_over_ssh(self.spec, host) + options;
         if has_current_file(self.ledger, self.spec, host, self.environment) {
             return format!("{join} < {}", shown(&self.ledger.token_file(host)));
         }

@@ -11,6 +11,7 @@ use spec::{Binary, ClusterSpec, agent_file};
 
 use super::ledger::{Ledger, unix_seconds};
 use crate::{
+    connect::ssh_user,
     environment::Environment,
     outcome::{Failure, REFUSED, USAGE},
     reporter::Reporter,
@@ -64,7 +65,7 @@ pub fn invite(
     let is_new = ledger.read(&*environment.disk, &host)?.is_none_or(|it| it.issuer.is_none());
     if ensure_file(&ledger, spec, &host, environment)? && is_new {
         let file = shown(&ledger.token_file(&host));
-        let join = join_over_ssh(&host);
+        let join = join_over_ssh(spec, &host);
         reporter
             .error(&format!("created a join token for {host}. To use it:\n    {join} < {file}"));
     }
@@ -72,8 +73,11 @@ pub fn invite(
 }
 
 /// The command that runs `join` on a host, with the token on standard input.
-pub(super) fn join_over_ssh(host: &str) -> String {
-    format!("ssh root@{} etcd-manager join", spec::tls::bare(host))
+pub(super) fn join_over_ssh(spec: &ClusterSpec, host: &str) -> String {
+    let user = ssh_user::known(&spec.name).unwrap_or_else(|| "root".to_owned());
+    // Without a login shell, Red Hat's sudo does not search /usr/local/bin.
+    let sudo = if user == "root" { "" } else { "sudo -i " };
+    format!("ssh {}@{} {sudo}etcd-manager join", base::shell::word(&user), spec::tls::bare(host))
 }
 
 /// Writes the host's token file unless it holds a usable token. Returns whether it was written.
