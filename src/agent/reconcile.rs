@@ -259,7 +259,8 @@ impl Reconciler {
     ) -> Result<(), ControlError> {
         // A rollback has already settled the goal.
         if self.cluster.control.state().goal.is_some() {
-            let entry = Entry::Settled { outcome, reason: reason.clone(), rolled_back: None };
+            let reason = run_step::recorded(outcome, &reason);
+            let entry = Entry::Settled { outcome, reason, rolled_back: None };
             self.cluster.commit_as_leader(entry).await?;
         }
         active.progress.end(outcome_of(outcome), reason).await;
@@ -409,7 +410,7 @@ impl Reconciler {
         }
         if plan.is_converged() {
             for drift in &plan.notes {
-                active.progress.note(drift.to_string()).await;
+                active.progress.note(drift.on_lines()).await;
             }
         }
         let mut lost = self.cluster.control.state().lost.clone();

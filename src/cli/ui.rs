@@ -47,6 +47,8 @@ pub(crate) struct Ui {
     edited_spec: Option<String>,
     /// The cluster whose SSH user the agents' advice should name; empty if it is unknown.
     pub(crate) cluster: String,
+    /// If set, collects the lines that report a request's failure instead of printing them.
+    withheld: Option<Vec<Progress>>,
     progress_format: Output,
     started: Instant,
     last_update: Instant,
@@ -69,6 +71,7 @@ impl Ui {
             confirmed_spec: None,
             edited_spec: None,
             cluster: String::new(),
+            withheld: None,
             progress_format: Output::Text,
             started,
             last_update: started,

@@ -22,7 +22,7 @@ pub const NO_QUORUM: u8 = 9;
 pub fn exit_codes() -> [(u8, &'static str); 10] {
     [
         (OK, "success, or nothing to do"),
-        (FAILED, "failure or timeout; the last line of output gives the cause"),
+        (FAILED, "failure or timeout; the last lines of output give the cause"),
         (USAGE, "invalid command line, or unknown node"),
         (BAD_SPEC, "invalid spec; nothing was changed"),
         (NO_AGENT, "no agent answers, and none could be started"),

@@ -27,7 +27,7 @@ pub const NEXT: &str = "next";
 /// Holds one directory per user or application.
 pub const PEOPLE: &str = "people";
 /// Holds the latest issuer certificate of each host, as `HOST.pem`.
-pub(crate) const ISSUERS: &str = "issuers";
+pub const ISSUERS: &str = "issuers";
 /// Holds replaced CAs and orphaned keys.
 const ARCHIVE: &str = "archive";
 

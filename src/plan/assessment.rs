@@ -18,6 +18,7 @@ use crate::{
 };
 
 const BINARY_BACK: &str = "set this node's `binary` back and apply, which starts it; switch once the cluster has a quorum";
+const DIAGNOSE: &str = "if this persists, run `etcd-manager doctor`";
 
 /// The inputs of a plan, with a decision for each node.
 #[derive(Debug)]
@@ -265,13 +266,14 @@ pub(crate) fn wait_note(
     observed: Option<&NodeObservation>,
 ) -> Note {
     let reason = |fact: Option<&str>| fact.unwrap_or("it has not been checked yet").to_owned();
+    // One cause for both facts means that the host gave no answer, which needs no introduction.
+    let of_host = observed
+        .and_then(|it| unknown(&it.process).filter(|why| unknown(&it.data_dir) == Some(*why)));
     let (text, remedy) = match why {
+        WaitReason::ProcessUnknown if of_host.is_some() => (reason(of_host), DIAGNOSE),
         WaitReason::ProcessUnknown => {
             let why = reason(observed.and_then(|observed| unknown(&observed.process)));
-            (
-                format!("cannot determine whether it is running: {why}"),
-                "if this persists, check that its host and agent are reachable",
-            )
+            (format!("cannot determine whether it is running: {why}"), DIAGNOSE)
         }
         WaitReason::RecordUnknown => (
             "the cluster record cannot be read".to_owned(),

@@ -43,6 +43,28 @@ pub fn text(plan: &Plan) -> String {
     page
 }
 
+/// The notes of one kind, except those whose cause another note about the same node includes.
+fn distinct(plan: &Plan, kind: NoteKind) -> Vec<&Note> {
+    let notes = || plan.notes.iter().filter(move |note| note.kind == kind);
+    let is_repeated = |note: &Note| {
+        notes()
+            .any(|it| it.node == note.node && it.text != note.text && it.text.contains(&note.text))
+    };
+    notes().filter(|note| !is_repeated(note)).collect()
+}
+
+/// One line with the causes of a wait.
+#[must_use]
+pub fn waits(plan: &Plan) -> String {
+    Vec::from_iter(distinct(plan, NoteKind::Wait).into_iter().map(Note::cause)).join("; ")
+}
+
+/// The notes of one kind, with each cause and each next step on its own line.
+#[must_use]
+pub fn obstacles(plan: &Plan, kind: NoteKind) -> String {
+    Vec::from_iter(distinct(plan, kind).into_iter().map(Note::on_lines)).join("\n")
+}
+
 /// The [`Plan`] as JSON: `steps` with `action`, `reason` and `tolerance`, and `notes`.
 #[must_use]
 pub fn json(plan: &Plan) -> String {
@@ -124,15 +146,53 @@ impl fmt::Display for Action {
     }
 }
 
+impl Note {
+    fn cause(&self) -> String {
+        let text = &self.text;
+        self.node.as_ref().map_or_else(|| text.clone(), |node| format!("{node}: {text}"))
+    }
+
+    /// The cause, and any next step on an indented line.
+    #[must_use]
+    pub fn on_lines(&self) -> String {
+        let (cause, remedy) = (self.cause(), &self.remedy);
+        if remedy.is_empty() { cause } else { format!("{cause}\n  next step: {remedy}") }
+    }
+}
+
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(node) = &self.node {
-            write!(f, "{node}: ")?;
-        }
-        f.write_str(&self.text)?;
+        f.write_str(&self.cause())?;
         if !self.remedy.is_empty() {
             write!(f, "; next step: {}", self.remedy)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_stated_once_and_its_next_step_has_its_own_line() {
+        let note = |node: &str, text: &str, remedy: &str| Note {
+            kind: NoteKind::Wait,
+            rule: None,
+            node: Some(node.to_owned()),
+            text: text.to_owned(),
+            remedy: remedy.to_owned(),
+        };
+        let notes = vec![
+            note("n2", "down", "look"),
+            note("n3", "down", "look"),
+            note("n3", "kept (down)", ""),
+        ];
+        let plan = Plan { steps: Vec::new(), notes };
+        assert_eq!(waits(&plan), "n2: down; n3: kept (down)");
+        assert_eq!(
+            obstacles(&plan, NoteKind::Wait),
+            "n2: down\n  next step: look\nn3: kept (down)"
+        );
     }
 }

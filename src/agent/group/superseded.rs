@@ -339,7 +339,7 @@ impl Superseded {
     fn explain(&self, successor: Successor, reported: &GreetResponse) -> String {
         let GreetResponse { host, group, cluster_id, .. } = reported;
         let must_choose = self.must_choose();
-        let joins = format!("This host joins automatically if the spec on {host} lists it");
+        let joins = format!("This host stays out unless the spec on {host} still lists it");
         match successor {
             Successor::Ahead => {
                 format!(

@@ -57,7 +57,7 @@ impl Reconciler {
             && has_timed_out
         {
             let text = format!(
-                "{reason}; this resumes automatically after the drain of {}. To end the drain, run `etcd-manager {}`",
+                "{reason}\nthe change resumes automatically after the drain of {}. To end the drain, run `etcd-manager {}`",
                 drain.holder(),
                 drain.undrain()
             );
@@ -79,9 +79,7 @@ impl Reconciler {
             return StepOutcome::Over(GoalOutcome::Failed, reason);
         }
         let unreachable = unreachable.join(", ");
-        let text = format!(
-            "{reason}; this resumes automatically when the agent on {unreachable} is reachable"
-        );
+        let text = format!("{reason}\nthe change resumes automatically when {unreachable} answers");
         StepOutcome::Over(GoalOutcome::Deferred, text)
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base::ErrorChain;
 use control::{ControlError, Entry, GoalOutcome, RestartOutcome};
-use plan::{Action, NodeObservation, NoteKind, Observation, Plan};
+use plan::{Action, NodeObservation, NoteKind, Observation, Plan, render};
 use spec::{Goal, LaunchChange};
 use tokio::time::Instant;
 
@@ -22,6 +22,7 @@ use crate::{
 /// The final line of `destroy`.
 pub(crate) const DESTROYED: &str =
     "destroyed; all data is archived (see `etcd-manager archives list --all-hosts`)";
+const LOST_ONLY: &str = "every named node is on a host that is permanently lost";
 
 /// Commits the intent, runs the step between its hooks, and commits the outcome. The inner result
 /// is the step's.
@@ -52,7 +53,12 @@ pub(crate) async fn carry_out(
     };
     let (has_worked, text) = (result.is_ok(), result_text(&result));
     cluster.commit_as_leader(Entry::Outcome { done: has_worked, text: text.clone() }).await?;
-    let verb = if has_worked { "" } else { "failed: " };
+    let verb = match action {
+        _ if has_worked => "",
+        // The request continues without the transfer (R11).
+        Action::MoveLeader { .. } if !is_forbidden => "not done: ",
+        _ => "failed: ",
+    };
     step.progress.step_done(format!("{description}: {verb}{text}")).await;
     if !is_forbidden
         && let Err(error) = step.after(action, description, reason, host, &result).await
@@ -84,7 +90,7 @@ pub(crate) fn without_steps(
             Goal::Converge(_) | Goal::Destroy { .. } => false,
         };
         if has_done_nothing {
-            return StepOutcome::Over(GoalOutcome::Failed, plan.notes_of(NoteKind::Drift));
+            return StepOutcome::Over(GoalOutcome::Failed, LOST_ONLY.to_owned());
         }
         let reached = match goal {
             Goal::Converge(_) => "converged",
@@ -93,21 +99,29 @@ pub(crate) fn without_steps(
             Goal::Restart { .. } => "restarted",
             Goal::Destroy { .. } => DESTROYED,
         };
-        let stranded = plan
-            .notes
-            .iter()
-            .filter(|note| note.node.as_ref().is_some_and(|node| lost.contains_key(node)));
-        let text = stranded.fold(reached.to_owned(), |text, note| format!("{text}; except {note}"));
+        // The notes have already given the next step for these nodes.
+        let stranded = Vec::from_iter(lost.keys().filter(|it| is_skipped(it)).cloned()).join(", ");
+        let text = if stranded.is_empty() {
+            reached.to_owned()
+        } else {
+            format!("{reached}; except on lost hosts: {stranded}")
+        };
         return StepOutcome::Over(GoalOutcome::Reached, text);
     }
     if plan.has(NoteKind::Blocked) {
-        return StepOutcome::Over(GoalOutcome::Failed, plan.notes_of(NoteKind::Blocked));
+        return StepOutcome::Over(GoalOutcome::Failed, render::obstacles(plan, NoteKind::Blocked));
     }
-    let waiting = plan.notes_of(NoteKind::Wait);
     if late {
+        let waiting = render::obstacles(plan, NoteKind::Wait);
         return StepOutcome::TimedOut(format!("timed out: {waiting}"));
     }
-    StepOutcome::Wait(waiting)
+    StepOutcome::Wait(render::waits(plan))
+}
+
+/// The reason as one line, for the control log. A deferred goal needs none of the indented next steps.
+pub(crate) fn recorded(outcome: GoalOutcome, reason: &str) -> String {
+    let is_kept = |line: &&str| outcome != GoalOutcome::Deferred || !line.starts_with(' ');
+    Vec::from_iter(reason.lines().filter(is_kept).map(str::trim)).join("; ")
 }
 
 /// Ignores all errors except those that make the agent exit.
@@ -240,5 +254,24 @@ impl Reconciler {
             }
             _ => StepOutcome::Again,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_wait_for_a_host_times_out_and_is_recorded_briefly() {
+        let mut fixture = plan::fixture::PlanFixture::healthy(3);
+        let node = fixture.observed_mut("n3");
+        node.process = plan::Fact::Unknown("no answer".to_owned());
+        node.data_dir = plan::Fact::Unknown("no answer".to_owned());
+        let goal = Goal::Start { nodes: ["n3".to_owned()].into() };
+        let outcome = without_steps(&goal, &fixture.plan(&goal), &BTreeMap::new(), true);
+        let StepOutcome::TimedOut(reason) = outcome else { panic!("no timeout") };
+        assert_eq!(reason.lines().count(), 2, "{reason}");
+        assert_eq!(recorded(GoalOutcome::Deferred, &reason), "timed out: n3: no answer");
+        assert!(recorded(GoalOutcome::Failed, &reason).contains("doctor"));
     }
 }

@@ -82,7 +82,11 @@ pub(super) async fn print_progress(
         }
         match next {
             Ok(Some(progress)) if progress.kind() == Kind::End => {
-                view.end(progress.outcome(), &progress.text, progress.elapsed_ms);
+                if !view.withhold(&progress) {
+                    view.end(progress.outcome(), &progress.text, progress.elapsed_ms);
+                } else if let View::Live { bar, .. } = &view {
+                    bar.finish_and_clear();
+                }
                 return Ok(Outcome::Verdict(progress.outcome()));
             }
             Ok(Some(progress))
@@ -96,6 +100,38 @@ pub(super) async fn print_progress(
             Ok(None) => return Err(lost("connection closed")),
             Err(status) => return Err(lost(status.message())),
         }
+    }
+}
+
+impl Ui {
+    /// Withholds a request's failure, for a command that may succeed in spite of it.
+    pub(crate) fn withhold_failure(&mut self) {
+        self.withheld = Some(Vec::new());
+    }
+
+    /// Prints the withheld lines.
+    pub(crate) fn release_failure(&mut self, output: Output) {
+        for line in self.withheld.take().unwrap_or_default() {
+            let mut view =
+                if output == Output::Json { View::Json(self) } else { View::Plain(self) };
+            if line.kind() == Kind::End {
+                view.end(line.outcome(), &line.text, line.elapsed_ms);
+            } else {
+                view.show(&line);
+            }
+        }
+    }
+
+    /// Ends the request with a success instead. Only `--verbose` shows the agent's reason.
+    pub(crate) fn replace_failure(&mut self, success: &str, output: Output) {
+        let last = self.withheld.take().and_then(|mut lines| lines.pop());
+        let Some(last) = last.filter(|it| it.kind() == Kind::End) else {
+            return self.error(success);
+        };
+        if self.is_verbose() {
+            self.error(&last.text);
+        }
+        View::new(output, self).end(Verdict::Converged, success, last.elapsed_ms);
     }
 }
 
@@ -148,7 +184,22 @@ impl<'a> View<'a> {
         Self::Live { bar, ui }
     }
 
+    /// Keeps a line that reports a failure, if the command has asked for that.
+    fn withhold(&mut self, line: &Progress) -> bool {
+        let (Self::Live { ui, .. } | Self::Plain(ui) | Self::Json(ui)) = self;
+        let is_failure = match line.kind() {
+            Kind::End => line.outcome() == Verdict::Failed,
+            kind => kind == Kind::StepDone && line.text.contains(FAILED),
+        };
+        let Some(lines) = ui.withheld.as_mut().filter(|_| is_failure) else { return false };
+        lines.push(line.clone());
+        true
+    }
+
     fn show(&mut self, progress: &Progress) {
+        if self.withhold(progress) {
+            return;
+        }
         let Progress { text, elapsed_ms, .. } = progress;
         match (self, progress.kind()) {
             (Self::Json(ui), kind) => {

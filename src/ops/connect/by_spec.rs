@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use agent::SOCKET;
 use host::{is_local, problem::AdvisedCommand, remote_hosts};
-use spec::{AGENT_PORT, ClusterSpec, NodeSpec};
+use pki::store::{AUTHORITY, ISSUERS};
+use spec::{AGENT_PORT, ClusterSpec, NodeSpec, tls::bare};
 use tonic::transport::Channel;
 use wire::agentpb::agent_client::AgentClient;
 
@@ -13,7 +14,7 @@ use super::{
     choose::HeldSpec,
     dial::{on_socket, socket_denial},
     probe::{Candidate, Probed, Route, probe},
-    this_host,
+    ssh_user, this_host,
 };
 use crate::{
     connect::{
@@ -22,6 +23,10 @@ use crate::{
     },
     outcome::{Failure, NO_AGENT},
 };
+
+const START_AGENTS: &str = "Start the agent on each host, as root:\n  service etcd start\n\
+    If it does not start, run `etcd-manager doctor --local` there.\n\
+    If the hosts are permanently lost, see docs/guides/repair/disasters.md";
 
 /// No agent was found.
 #[derive(Debug)]
@@ -166,24 +171,39 @@ fn missed(
         Some(denial) => format!("{denial}. No agent answers on {tried}"),
         None if is_embedded && spec.renewal.is_some() && !has_run_embedded(spec) => format!(
             "no agent answers on {socket}; run `etcd-manager apply` to start one. For a new \
-             cluster from `init`, add `--ssh root`, or run `etcd-manager join` on the host first"
+             cluster from `init`, add `{}`, or run `etcd-manager join` on the host first",
+            ssh_user::option(&spec.name)
         ),
         None if is_embedded || tried.is_empty() => {
             format!("no agent answers on {socket}{}", how_to_start_embedded(spec))
         }
-        None => format!(
-            "no agent answers on {socket} or on {tried}; start one on each host with \
-             `service etcd start` or `etcd-manager agent --config agent.toml`. For a new cluster \
-             from `init`, run `etcd-manager apply {} --ssh root`. Omit `--ssh root` if every host \
-             has already run `etcd-manager join`. If the hosts are lost, do not run `apply`: run \
-             `init --from`, then `restore --ssh root`. See docs/guides/repair/disasters.md",
-            base::shell::word(&spec.source.to_string_lossy())
+        None if is_new(spec) => format!(
+            "no agent answers on {tried}\nTo set up the hosts, run this, without `--ssh` if they have all run `join`:\n  {} {}",
+            apply(spec),
+            ssh_user::option(&spec.name)
         ),
+        // These agents run, and each reason has its own advice.
+        None if probed.failures.iter().all(|(_, it)| it.is_listening) => {
+            format!("no agent answers on {tried}")
+        }
+        None => format!("no agent answers on {tried}\n{START_AGENTS}"),
     };
     if !is_embedded && let Err(unreadable) = context::load() {
         text = format!("{text}\n{}", unreadable.text);
     }
     Missed { failure: Failure::new(NO_AGENT, text), may_start }
+}
+
+/// Whether the CA that `init` created next to the spec has enrolled none of its hosts.
+fn is_new(spec: &ClusterSpec) -> bool {
+    let dir = spec.source.with_file_name("pki");
+    let is_enrolled =
+        |node: &NodeSpec| dir.join(ISSUERS).join(format!("{}.pem", bare(&node.host))).exists();
+    // The tokens distinguish it from a saved CA, which has no record of the hosts either.
+    spec.renewal.is_some()
+        && dir.join(AUTHORITY).exists()
+        && dir.join("tokens").exists()
+        && !spec.nodes.iter().any(is_enrolled)
 }
 
 /// The rest of the message about an embedded agent. `start` works only if every node has data.

@@ -149,11 +149,13 @@ impl Probed {
         is_revoked.then(|| Failure::new(NO_AGENT, agent::CERTIFICATE_REVOKED))
     }
 
-    /// Each address that failed, with the reason.
+    /// The addresses that failed. Neighbours with the same reason share it.
     pub(super) fn reasons(&self) -> Vec<String> {
-        let line =
-            |(route, why): &(Route, Unreachable)| format!("{} ({})", route.address, why.reason);
-        self.failures.iter().map(line).collect()
+        let line = |alike: &[(Route, Unreachable)]| {
+            let addresses = Vec::from_iter(alike.iter().map(|(route, _)| route.address.as_str()));
+            format!("{} ({})", addresses.join(", "), alike[0].1.reason)
+        };
+        self.failures.chunk_by(|a, b| a.1.reason == b.1.reason).map(line).collect()
     }
 
     /// The agent list for a context that has the `known` addresses. Addresses are dropped only if a

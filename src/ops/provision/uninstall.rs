@@ -27,6 +27,12 @@ use crate::{
     outcome::Failure,
 };
 
+/// The next step for a host that still belongs to a cluster.
+pub(super) const HOW_TO_LEAVE: &str = "First run one of these:
+  etcd-manager member remove NODE   # the cluster continues without this host
+  etcd-manager adopt --undo         # an adopted cluster continues without the manager
+  etcd-manager destroy              # the cluster stops, and its data is archived";
+
 const UNIT_DIR: &str = "/etc/systemd/system";
 const AGENT_UNIT: &str = "etcd-manager.service";
 const SCRIPT: &str = "/etc/init.d/etcd";

@@ -179,7 +179,7 @@ fn init_resumes_and_overwrites_nothing() -> Result<()> {
     site.expect(0, OPERATOR, &init)?;
     site.expect(0, OPERATOR, "etcd-manager check && test -z \"$(find pki/tokens -perm /077)\"")?;
     let advice = site.expect(4, OPERATOR, "etcd-manager status")?.err;
-    ensure!(advice.contains("/cluster.toml --ssh root`"), "{advice}");
+    ensure!(advice.contains("/cluster.toml --ssh root\n"), "{advice}");
     let sums = "cksum cluster.toml pki/ca/* pki/people/admin/* pki/tokens/10.0.34.15.token";
     let before = site.expect(0, OPERATOR, sums)?.out;
     site.expect(0, OPERATOR, &format!("rm cluster.toml pki/tokens/*.17.token && {init}"))?;

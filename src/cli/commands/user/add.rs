@@ -111,7 +111,7 @@ pub(super) async fn run(
             .await?;
     }
     if add.reset_password {
-        ui.error(&if had_password { format!("{name} has the password from its existing file. For a new one, delete that file and repeat this command") } else { format!("{name} has a new password") });
+        ui.error(&if had_password { format!("{name} has the password from its existing file. For a new one, delete that file and repeat this command") } else { format!("{name} has a new password; clients with the old one are now rejected") });
     }
     base.save(after, how, ui)?;
     let outcome = change.apply(ui).await?;

@@ -14,7 +14,7 @@ use spec::Loaded;
 
 use crate::{
     edit_spec::{self, Base, EditArgs},
-    ui::{Ui, confirm},
+    ui::{Ui, confirm, text::view_for},
 };
 
 /// The default time limit while a member is down, for which a change of users need not wait.
@@ -62,16 +62,19 @@ impl Change<'_> {
         let request = &self.how.request;
         let is_degraded = self.plan().await?.view().only_awaits_nodes();
         let timeout = request.timeout.or_else(|| is_degraded.then_some(DEGRADED_TIMEOUT));
+        ui.withhold_failure();
         let applying = self.base.apply(self.after.clone(), self.how, timeout, self.environment, ui);
         let (ended, is_in_file) = Box::pin(applying).await?;
-        if ended.as_ref().is_ok_and(|outcome| outcome.code() == OK) {
-            return ended;
-        }
-        if self.is_complete().await.unwrap_or(false) {
-            ui.error("the users and roles match the spec. The problem above concerns only a member; see `etcd-manager status`");
+        let has_converged = ended.as_ref().is_ok_and(|outcome| outcome.code() == OK);
+        if !has_converged && self.is_complete().await.unwrap_or(false) {
+            ui.replace_failure("the users and roles match the spec", request.output);
+            let view = view_for(&request.spec.file, &request.agent_options);
+            let status = view.with_options("etcd-manager status");
+            ui.error(&format!("A member needs attention. For details, run:\n  {status}"));
             return Ok(Outcome::Done);
         }
-        if is_in_file {
+        ui.release_failure(request.output);
+        if is_in_file && !has_converged {
             let file = request.spec.file.display();
             ui.error(&format!("{file} still contains this edit. `etcd-manager plan` shows any remaining steps, and the same command runs them"));
         }

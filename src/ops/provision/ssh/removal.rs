@@ -20,7 +20,10 @@ use crate::{
     connect::{self, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
-    provision::{enrol::tokens, uninstall::UninstallRequest},
+    provision::{
+        enrol::tokens,
+        uninstall::{HOW_TO_LEAVE, UninstallRequest},
+    },
     reporter::Reporter,
 };
 
@@ -120,9 +123,7 @@ async fn check(
     if let Some(StatusReport { cluster, hosts, .. }) = cluster
         && hosts.iter().any(|it| bare(&it.host).eq_ignore_ascii_case(bare(name)))
     {
-        return Err(format!(
-            "it is still a host of cluster {cluster}. Run `etcd-manager member remove` or `etcd-manager destroy` first, or `etcd-manager adopt --undo` to keep an adopted cluster running"
-        ));
+        return Err(format!("it is still a host of cluster {cluster}\n{HOW_TO_LEAVE}"));
     }
     let is_settled = |report: &&StatusReport| {
         !report.agents_lack_quorum() && report.converged && !report.has(&ProblemCode::HostLeaving)

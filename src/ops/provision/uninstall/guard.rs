@@ -9,6 +9,7 @@ use agent::enrol::Pending;
 use spec::agent_file::AgentFile;
 use supervise::discover;
 
+use super::HOW_TO_LEAVE;
 use crate::{
     connect::{self, offline},
     environment::{CONFIG_DIR, Environment},
@@ -20,7 +21,7 @@ const ENABLED_UNITS: &str = "/etc/systemd/system/multi-user.target.wants";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error(
-        "it still belongs to a cluster, according to its own records. If it was removed while it was down, select that cluster with --context or --file, and wait until `etcd-manager status` shows it as converged. Otherwise run `etcd-manager member move`, `etcd-manager member remove` or `etcd-manager destroy` first, or `etcd-manager adopt --undo` to keep an adopted cluster running"
+        "its own records show that it still belongs to a cluster\n{HOW_TO_LEAVE}\nIf it was removed while it was down, pass --context or --file once that cluster has converged"
     )]
     Member,
     #[error("cannot determine whether it belongs to a cluster: {0}")]

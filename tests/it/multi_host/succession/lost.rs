@@ -37,7 +37,7 @@ fn at_terminal(hosts: &Hosts, arguments: &[&str], typed: &str) -> Result<Said> {
 /// Whether the line that reports convergence names n1 and n2 as nodes that remain to be moved.
 fn stranded(output: &Said) -> [bool; 2] {
     let end = output.out.lines().rfind(|line| line.contains(phrases::change::CONVERGED));
-    ["n1", "n2"].map(|node| end.is_some_and(|end| end.contains(&format!("member move {node}"))))
+    ["n1", "n2"].map(|node| end.is_some_and(|end| end.contains(node)))
 }
 
 fn lose(hosts: &mut Hosts, number: u8) -> Result<()> {
