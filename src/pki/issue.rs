@@ -260,10 +260,13 @@ impl Store {
         let file = self.authority_file();
         let authority = leaf(&file)?;
         let days = authority.days_left(self.now);
+        // With enrolled hosts, the offline phases are refused until the CA has expired.
+        let is_online = self.now <= authority.not_after && self.any_enrolled()?.is_some();
+        let phase = if is_online { "" } else { " trust" };
         Ok((authority.not_after < self.now + LEAF_LIFETIME).then(|| {
             format!(
                 "warning: the CA in {} expires in {days} days, which invalidates every \
-                 certificate that it signed. Run `etcd-manager pki rotate trust` to start \
+                 certificate that it signed. Run `etcd-manager pki rotate{phase}` to start \
                  replacing it",
                 file.display()
             )

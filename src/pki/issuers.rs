@@ -43,7 +43,7 @@ impl Store {
     }
 
     /// A host for which [`Store::is_enrolled`] holds.
-    pub(crate) fn any_enrolled(&self) -> Result<Option<String>, PkiError> {
+    pub fn any_enrolled(&self) -> Result<Option<String>, PkiError> {
         let records = self.list(&self.dir.join(ISSUERS))?;
         let mut hosts = records.iter().filter_map(|item| item.name.strip_suffix(".pem"));
         Ok(hosts.find(|host| self.is_enrolled(host)).map(str::to_owned))

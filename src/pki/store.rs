@@ -30,6 +30,8 @@ pub const PEOPLE: &str = "people";
 pub const ISSUERS: &str = "issuers";
 /// Holds replaced CAs and orphaned keys.
 const ARCHIVE: &str = "archive";
+pub const REPLACE_EXPIRED_CA: &str =
+    "follow docs/guides/change/certificates.md#replace-an-expired-ca";
 
 /// The PKI directory, locked by this process.
 pub struct Store {
@@ -108,11 +110,7 @@ impl Store {
         if self.now <= certificate.not_after {
             return Ok(authority);
         }
-        Err(PkiError::Refused(format!(
-            "the CA in {} expired {}; run `etcd-manager pki rotate trust` to start replacing it",
-            file.display(),
-            certificate.expires()
-        )))
+        Err(PkiError::Refused(expiry_message(&file, &certificate)))
     }
 
     /// Signs and records a host's request for an issuer, and returns the certificate. The host
@@ -295,4 +293,18 @@ impl PkiError {
 pub fn leaf(file: &Path) -> Result<Certificate, PkiError> {
     let mut all = authority::inspect(file)?;
     Ok(all.swap_remove(0))
+}
+
+/// The cause and the next step, if every CA in the bundle has expired.
+pub fn expired_ca(bundle: &Path, now: SystemTime) -> Option<String> {
+    let last = tls::authority::inspect(bundle).ok()?.into_iter().max_by_key(|ca| ca.not_after)?;
+    (last.not_after < now).then(|| expiry_message(bundle, &last))
+}
+
+fn expiry_message(file: &Path, ca: &Certificate) -> String {
+    format!(
+        "the CA in {} expired {}\nIf this machine's clock is right, {REPLACE_EXPIRED_CA}\nFor a CA from etcd-manager, the first step is:\n  etcd-manager pki rotate trust",
+        file.display(),
+        ca.expires()
+    )
 }

@@ -7,7 +7,10 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
+use rustls::{
+    CertificateError,
+    pki_types::{CertificateDer, UnixTime, pem::PemObject},
+};
 
 use crate::{
     certificate::{Certificate, shown},
@@ -15,7 +18,7 @@ use crate::{
     error::TlsError,
     identity::{self, Identity},
     pem, provider,
-    roots::{self, Bundle},
+    roots::{self, Bundle, IssuerFault},
     settings::{CertificateFiles, Suites},
     verify::{explain, is_valid_for},
 };
@@ -55,6 +58,7 @@ pub fn check(
     verified.map_err(|error| TlsError::Untrusted {
         file: file.clone(),
         authorities: authorities.to_owned(),
+        remedy: remedy(&error, usage),
         reason: explain(io::Error::other(error)).to_string(),
     })?;
     if let Some(host) = hosts.iter().find(|host| !is_valid_for(&chain[0], host)) {
@@ -62,6 +66,30 @@ pub fn check(
         return Err(TlsError::LacksHost { file, subject, host, names });
     }
     Ok(certificate)
+}
+
+/// The next step for a certificate that is within its own validity period, but was rejected.
+fn remedy(error: &rustls::Error, usage: Usage) -> &'static str {
+    const OTHER_CA: &str = "Reissue it from a CA in that bundle, or install the correct bundle";
+    const UNTIMELY_CA: &str = "If this host's clock is right, replace that CA";
+    let rustls::Error::InvalidCertificate(fault) = error else { return OTHER_CA };
+    match fault {
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            match usage {
+                Usage::Server => "Reissue it with the extended key usage serverAuth",
+                Usage::Client => "Reissue it with the extended key usage clientAuth",
+                Usage::Both => "Reissue it with the extended key usages serverAuth and clientAuth",
+            }
+        }
+        CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
+            "If this host's clock is right, replace its intermediate CA"
+        }
+        CertificateError::Other(cause) => match cause.0.downcast_ref::<IssuerFault>() {
+            Some(IssuerFault::Untimely { .. }) => UNTIMELY_CA,
+            _ => OTHER_CA,
+        },
+        _ => OTHER_CA,
+    }
 }
 
 /// Whether the first certificate in `file` was signed by the PEM certificate `authority`, even if
@@ -105,4 +133,16 @@ fn unix(time: SystemTime) -> UnixTime {
 #[must_use]
 pub fn is_pair(files: &CertificateFiles) -> bool {
     Identity::load(files, &provider::provider(&Suites::default())).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_usage_is_not_blamed_on_the_bundle() {
+        let advice = |fault: CertificateError| remedy(&fault.into(), Usage::Both);
+        assert!(advice(CertificateError::InvalidPurpose).contains("clientAuth"));
+        assert!(advice(CertificateError::UnknownIssuer).contains("bundle"));
+    }
 }

@@ -56,13 +56,13 @@ pub enum TlsError {
          names; the common name is ignored", file.display())]
     NoNames { file: PathBuf, subject: String },
     /// No CA in the bundle signed the certificate, or it does not allow the required usage.
-    #[error("cannot verify the certificate in {} against the CA bundle {}: {reason}. Reissue it from \
-         a CA in that bundle, or install the correct bundle", file.display(), authorities.display())]
+    #[error("cannot verify the certificate in {} against the CA bundle {}: {reason}. {remedy}", file.display(), authorities.display())]
     Untrusted {
         file: PathBuf,
         /// The CA bundle.
         authorities: PathBuf,
         reason: String,
+        remedy: &'static str,
     },
     /// The certificate lacks a required host name.
     #[error("the certificate in {} ({subject}) is not valid for {host}, only for {names}. Reissue it \

@@ -66,7 +66,7 @@ struct Trusted {
 
 /// The reason why a certificate in the bundle may not issue others.
 #[derive(Debug, thiserror::Error)]
-enum IssuerFault {
+pub(crate) enum IssuerFault {
     #[error(
         "x509: certificate signed by unknown authority: \"{subject}\" in the trusted CA file is \
          not a CA (it needs CA:TRUE, and keyCertSign if it lists key usages)"

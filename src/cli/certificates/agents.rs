@@ -15,7 +15,7 @@ use ops::{
 };
 use pki::{
     issue::pair,
-    store::{Store, leaf},
+    store::{Store, expired_ca, leaf},
 };
 use spec::{
     ClusterSpec,
@@ -68,6 +68,9 @@ impl Agents {
             let text = "cannot find the cluster's agents; pass the spec with --file. For a CA \
                         rotation without agents, name a phase: trust, reissue or drop";
             return Err(Failure::new(USAGE, text));
+        }
+        if let Some(text) = expired_ca(&store.authority_file(), store.now) {
+            return Err(Failure::new(NO_AGENT, text));
         }
         let operator = operator(found, store, except)?;
         let mut reasons = Vec::new();

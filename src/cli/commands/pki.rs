@@ -1,12 +1,13 @@
 //! `pki`: manages the directory of certificates. Most commands work on files only; those for
 //! hosts that renew their own certificates go through the agents.
 
+mod listing;
 mod online;
 pub(crate) mod operator;
 mod revoke;
 mod upgrade;
 
-use std::{fmt::Write, time::Duration};
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use ops::{
@@ -18,8 +19,7 @@ use ops::{
 use pki::{
     issue::{IssueResult, IssuedFile},
     rotate::RotationPhase,
-    show::CertificateListing,
-    store::{Holder, IssueRequest, Store, leaf},
+    store::{Holder, IssueRequest, REPLACE_EXPIRED_CA, Store, leaf},
 };
 use spec::{
     accounts::Login,
@@ -37,8 +37,6 @@ use crate::{
     ui::Ui,
     variables::PASSWORD_FILE,
 };
-
-const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
 
 #[derive(Debug, Args)]
 pub(crate) struct Pki {
@@ -426,6 +424,8 @@ async fn rotated(
         records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
         records::print_missing(&store, records::gap(&store.ledger()?).as_deref(), ui)?;
     }
+    // Enrolled hosts have no directories to copy.
+    let next = if store.any_enrolled()?.is_some() { REPLACE_EXPIRED_CA } else { next };
     ui.line(if written.is_empty() { "nothing to do" } else { next });
     Ok(Outcome::Done)
 }
@@ -447,7 +447,7 @@ async fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Ou
             let text = serde_json::to_string_pretty(&shown);
             ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
         }
-        Output::Text => ui.print(&table(&shown)),
+        Output::Text => ui.print(&listing::table(&shown)),
     }
     let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
     match bad.count() {
@@ -455,38 +455,4 @@ async fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Ou
         0 => Ok(Outcome::Done),
         count => Err(Failure::failed(format!("{count} certificates cannot be used"))),
     }
-}
-
-fn table(shown: &CertificateListing) -> String {
-    let mut rows = vec![HEADING.map(str::to_owned).to_vec()];
-    rows.extend(shown.certificates.iter().map(|it| {
-        let days = it.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
-        let names = if it.names.is_empty() { "-".to_owned() } else { it.names.join(",") };
-        vec![it.file.clone(), it.subject.clone(), it.role.clone(), names, days, it.state.to_owned()]
-    }));
-    let mut text = base::table(&rows);
-    for it in &shown.certificates {
-        let message = match (it.state, &it.problem, &it.expires) {
-            (_, Some(problem), _) => problem.clone(),
-            ("expiring", _, Some(expires)) if ["authority", "issuer"].contains(&&*it.role) => {
-                format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
-            }
-            ("expiring", _, Some(expires)) => {
-                format!(
-                    "expires {expires}; renew it with `etcd-manager pki issue --renew --expiring`"
-                )
-            }
-            _ => continue,
-        };
-        writeln!(text, "warning: {}: {message}", it.file).unwrap_or_default();
-    }
-    let next = match shown.rotation {
-        Some("trust") => "reissue",
-        Some("reissue") => "drop",
-        _ => return text,
-    };
-    if shown.certificates.iter().any(|it| it.role == "issuer") {
-        return format!("{text}a CA rotation is in progress; `pki rotate` resumes it\n");
-    }
-    format!("{text}a CA rotation is in progress; the next phase is `pki rotate {next}`\n")
 }

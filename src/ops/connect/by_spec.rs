@@ -155,7 +155,7 @@ fn missed(
     is_alone: bool,
     selected: Option<&Context>,
 ) -> Missed {
-    if let Some(failure) = probed.revocation() {
+    if let Some(failure) = probed.rejection() {
         return failure.into();
     }
     let socket = spec.agent.state_dir.join(SOCKET);

@@ -35,6 +35,8 @@ pub(super) struct Unreachable {
     pub(super) reason: String,
     /// Whether a server listens there, so that other credentials might succeed.
     pub(super) is_listening: bool,
+    /// Whether the reason applies to every agent, and is a complete message.
+    pub(super) is_general: bool,
 }
 
 /// Adds `port` to an address that has none.
@@ -52,7 +54,8 @@ pub(super) async fn dial(
     target: Target<'_>,
     tls_options: &TlsOptions,
 ) -> Result<Link, Unreachable> {
-    let unreachable = |reason| Unreachable { reason, is_listening: false };
+    let unreachable = |reason| Unreachable { reason, is_listening: false, is_general: false };
+    let general = |reason| Unreachable { reason, is_listening: true, is_general: true };
     let tls = tls_options.tls().map_err(|error| unreachable(ErrorChain(&error).to_string()))?;
     let channel = connection::channel(target, tls.as_ref())
         .map_err(|error| unreachable(error.to_string()))?;
@@ -68,14 +71,17 @@ pub(super) async fn dial(
     match tokio::time::timeout(limit, agent.hello(HelloRequest {})).await {
         Ok(Ok(hello)) => Ok(Link { agent, host: hello.into_inner().host }),
         Ok(Err(status)) if status.message() == agent::CERTIFICATE_REVOKED => {
-            Err(Unreachable { reason: status.message().to_owned(), is_listening: true })
+            Err(general(status.message().to_owned()))
         }
         Ok(Err(status)) if is_cut_off(&status) => {
+            if let Some(text) = tls_options.expired_ca() {
+                return Err(general(text));
+            }
             let reason = connection::reason(&status);
             // rustls appends a link to its manual.
             let reason = reason.split(": https://docs.rs/").next().unwrap_or_default();
             let reason = format!("{reason}; {}", advice(reason, tls_options));
-            Err(Unreachable { reason, is_listening: true })
+            Err(Unreachable { reason, is_listening: true, is_general: false })
         }
         Ok(Err(status)) => Err(unreachable(connection::reason(&status))),
         Err(_elapsed) => Err(unreachable(format!("no answer within {limit:?}"))),
@@ -124,6 +130,11 @@ impl TlsOptions {
         let dialer = tunnel::dialer(connection::settings(pair, trusted.to_owned()));
         dialer.tls()?;
         Ok(Some(dialer))
+    }
+
+    /// The message for a CA file that can no longer verify any agent.
+    pub fn expired_ca(&self) -> Option<String> {
+        pki::store::expired_ca(self.cacert.as_deref()?, SystemClock.wall())
     }
 
     /// Checks the client certificate locally and describes any problem.

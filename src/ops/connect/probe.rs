@@ -142,11 +142,10 @@ impl Probed {
         members.get(best).map(|&at| &self.answers[at].1)
     }
 
-    /// The failure to report if an agent has refused the caller's certificate as revoked.
-    pub(super) fn revocation(&self) -> Option<Failure> {
-        let is_revoked =
-            self.failures.iter().any(|(_, it)| it.reason == agent::CERTIFICATE_REVOKED);
-        is_revoked.then(|| Failure::new(NO_AGENT, agent::CERTIFICATE_REVOKED))
+    /// The failure to report if the caller's certificate is revoked, or its CA has expired.
+    pub(super) fn rejection(&self) -> Option<Failure> {
+        let (_, why) = self.failures.iter().find(|(_, it)| it.is_general)?;
+        Some(Failure::new(NO_AGENT, &why.reason))
     }
 
     /// The addresses that failed. Neighbours with the same reason share it.

@@ -141,7 +141,7 @@ async fn probe_context(context: &Context, tls: &TlsOptions) -> Result<Probed, Fa
         let of = Some(&context.name).filter(|name| !name.is_empty());
         let of = of.map(|name| format!(" of context {name:?}")).unwrap_or_default();
         let text = format!("no agent{of} answers: {}", probed.reasons().join(", "));
-        return Err(probed.revocation().unwrap_or_else(|| Failure::new(NO_AGENT, text)));
+        return Err(probed.rejection().unwrap_or_else(|| Failure::new(NO_AGENT, text)));
     }
     Ok(probed)
 }

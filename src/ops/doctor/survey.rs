@@ -205,6 +205,9 @@ impl<'a> Survey<'a> {
         if answer.fault.is_some() && Box::pin(self.is_waiting(host)).await {
             let text = "the host is waiting to be enrolled".to_owned();
             answer.fault = Some(Fault { text, remedy: doctor::ENROL });
+        } else if answer.fault.is_some() && self.has_expired_ca() {
+            let text = "the agent cannot be verified, because the CA has expired".to_owned();
+            answer.fault = Some(Fault { text, remedy: pki::store::REPLACE_EXPIRED_CA });
         }
         if answer.content.is_none() && self.is_here(host) {
             answer.started_ms = self.now_ms();
@@ -212,6 +215,12 @@ impl<'a> Survey<'a> {
             answer.ended_ms = self.now_ms();
         }
         answer
+    }
+
+    fn has_expired_ca(&self) -> bool {
+        let options = &self.scope.agent_options;
+        let credentials = self.spec().and_then(|spec| connect::credentials(spec, options).ok());
+        credentials.is_some_and(|it| it.expired_ca().is_some())
     }
 
     /// Whether the host's agent runs in enrolment mode.

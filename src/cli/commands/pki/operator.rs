@@ -23,6 +23,10 @@ pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
         if certificate.host().is_some() || !certificate.is_near_expiry(environment.clock.wall()) {
             continue;
         }
+        // No renewal can help, and a command that uses this context reports the cause.
+        if context.credentials().expired_ca().is_some() {
+            continue;
+        }
         let name = &context.name;
         match renew(context, file, environment) {
             Ok(()) => ui.error(&format!("renewed your certificate for {name}")),

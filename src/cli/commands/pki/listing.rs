@@ -1,0 +1,41 @@
+//! The text of `pki show`.
+
+use std::fmt::Write;
+
+use pki::show::CertificateListing;
+
+const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
+
+pub(super) fn table(shown: &CertificateListing) -> String {
+    let mut rows = vec![HEADING.map(str::to_owned).to_vec()];
+    rows.extend(shown.certificates.iter().map(|it| {
+        let days = it.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
+        let names = if it.names.is_empty() { "-".to_owned() } else { it.names.join(",") };
+        vec![it.file.clone(), it.subject.clone(), it.role.clone(), names, days, it.state.to_owned()]
+    }));
+    let mut text = base::table(&rows);
+    for it in &shown.certificates {
+        let message = match (it.state, &it.problem, &it.expires) {
+            (_, Some(problem), _) => problem.clone(),
+            ("expiring", _, Some(expires)) if ["authority", "issuer"].contains(&&*it.role) => {
+                format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
+            }
+            ("expiring", _, Some(expires)) => {
+                format!(
+                    "expires {expires}; renew it with `etcd-manager pki issue --renew --expiring`"
+                )
+            }
+            _ => continue,
+        };
+        writeln!(text, "warning: {}: {message}", it.file).unwrap_or_default();
+    }
+    let next = match shown.rotation {
+        Some("trust") => "reissue",
+        Some("reissue") => "drop",
+        _ => return text,
+    };
+    if shown.certificates.iter().any(|it| it.role == "issuer") {
+        return format!("{text}a CA rotation is in progress; `pki rotate` resumes it\n");
+    }
+    format!("{text}a CA rotation is in progress; the next phase is `pki rotate {next}`\n")
+}
