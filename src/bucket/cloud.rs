@@ -295,6 +295,9 @@ fn reason(error: &(dyn Error + 'static)) -> String {
     let short = match (element("Code"), element("Message")) {
         (Some(code), Some(message)) => format!("{code}: {message}"),
         (Some(code), None) => code.to_owned(),
+        (None, _) if text.starts_with("tunnel error") => {
+            format!("the proxy opened no tunnel ({text}); check its password and access rules")
+        }
         (None, _) if text.contains("UnknownIssuer") => {
             format!(
                 "{text}; set AWS_CA_BUNDLE, GOOGLE_CA_BUNDLE or AZURE_CA_BUNDLE to the store's CA file"
@@ -303,4 +306,14 @@ fn reason(error: &(dyn Error + 'static)) -> String {
         (None, _) => text.split_whitespace().collect::<Vec<_>>().join(" "),
     };
     short.trim_end_matches([':', '.']).chars().take(REASON_LETTERS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_tunnel_names_the_proxy() {
+        assert!(reason(&io::Error::other("tunnel error: unsuccessful")).contains("proxy"));
+    }
 }

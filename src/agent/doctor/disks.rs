@@ -33,7 +33,7 @@ pub(super) fn check(subject: &Subject) -> Vec<Finding> {
     let others = subject.nodes().map(|node| &node.data_dir).chain(&subject.state_dir);
     let others = others.chain(subject.backup_dirs());
     let others = others.chain(subject.spec.iter().map(|spec| &spec.log.dir));
-    let (mut findings, mut devices) = (Vec::new(), BTreeSet::new());
+    let (mut findings, mut devices) = (read_only(subject), BTreeSet::new());
     for (dir, has_wal) in logs.map(|dir| (dir, true)).chain(others.map(|dir| (dir, false))) {
         let measured = existing(dir).and_then(|(found, device)| {
             Ok((found, devices.insert(device), subject.disk.free_bytes(found)?))
@@ -44,15 +44,33 @@ pub(super) fn check(subject: &Subject) -> Vec<Finding> {
                 findings.push(space(dir, free));
                 let scarce = subject.disk.scarce_inodes(found);
                 findings.extend(scarce.map(|free| inodes(dir, free)));
-                findings.extend(
-                    (has_wal && scarce != Some(0)).then(|| durability(dir, found, &*subject.clock)),
-                );
+                let can_measure = has_wal && scarce != Some(0) && !is_read_only(found);
+                findings.extend(can_measure.then(|| durability(dir, found, &*subject.clock)));
             }
             Err(error) => findings.push(not_measured("free space", dir, &error)),
         }
     }
     findings.extend(subject.nodes().filter_map(|node| changed_mount(subject, node)));
     findings
+}
+
+/// Tests each directory, because one file system can be mounted both ways.
+fn read_only(subject: &Subject) -> Vec<Finding> {
+    let of_nodes = subject.nodes().flat_map(|node| node.wal_dir.iter().chain([&node.data_dir]));
+    let dirs = of_nodes.chain(&subject.state_dir).filter(|dir| is_read_only(dir));
+    let dirs = Vec::from_iter(dirs.map(|dir| dir.display().to_string()));
+    if dirs.is_empty() {
+        return Vec::new();
+    }
+    let text = format!("cannot write to {}: the file system is read-only", dirs.join(", "));
+    let remedy = "look for disk errors with `dmesg`. Repair the file system, mount it read-write, then run `service etcd start`";
+    vec![Finding::problem(Check::Disks, text, remedy)]
+}
+
+/// Tries to write, because ext4 can refuse writes after an error without changing its mount flags.
+fn is_read_only(dir: &Path) -> bool {
+    let created = existing(dir).and_then(|(found, _)| unnamed_file(found));
+    created.is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem)
 }
 
 fn changed_mount(subject: &Subject, node: &spec::NodeSpec) -> Option<Finding> {

@@ -43,7 +43,7 @@ pub(crate) async fn answer(
     } else {
         let (mut diagnosis, faults) =
             tokio::join!(Box::pin(examine(subject)), Box::pin(check_stores(cluster)));
-        let remedy = "check the object store, then run `etcd-manager backup create`";
+        let remedy = "check the store and any proxy, then run `etcd-manager backup create`";
         let finding = |text| Finding::warning(Check::Backups, text, remedy).on(own);
         diagnosis.findings.extend(faults.into_iter().map(finding));
         diagnosis.answered_ms = cluster.now_ms();

@@ -17,6 +17,13 @@ use super::{Check, Endpoint, Finding, Subject};
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Fills a packet even with jumbo frames.
 const LARGE_BYTES: usize = 10 * 1024;
+/// Random loss also affects large requests more than small ones, but not this many in a row.
+const REPETITIONS: usize = 6;
+/// A small request has arrived, and a large one has not.
+const ONLY_SMALL: Arrivals = (Some(true), Some(false));
+
+/// The results of [`arrives`] for a small and a large request.
+type Arrivals = (Option<bool>, Option<bool>);
 
 pub(super) async fn check(subject: &Subject, endpoints: &[Endpoint]) -> Vec<Finding> {
     let (mut packets, mut peers) = (Vec::new(), Vec::new());
@@ -65,15 +72,35 @@ async fn arrives(address: &str, padding: usize) -> Option<bool> {
     Some(timeout(ANSWER_MAX, closed).await.is_ok())
 }
 
+async fn both_sizes(address: &str) -> Arrivals {
+    tokio::join!(arrives(address, 0), arrives(address, LARGE_BYTES))
+}
+
 async fn large_packets(Endpoint { address, .. }: &Endpoint) -> Option<Finding> {
-    let results = tokio::join!(arrives(address, 0), arrives(address, LARGE_BYTES));
-    (results == (Some(true), Some(false))).then(|| {
-        Finding::problem(
+    if both_sizes(address).await != ONLY_SMALL {
+        return None;
+    }
+    let attempts: Vec<_> = (0..REPETITIONS).map(|_| both_sizes(address)).collect();
+    Some(cause_of_loss(address, &join_all(attempts).await))
+}
+
+/// Blames the MTU only if the size has decided every repetition.
+fn cause_of_loss(address: &str, repetitions: &[Arrivals]) -> Finding {
+    if repetitions.iter().any(|it| *it != ONLY_SMALL) {
+        return Finding::warning(
             Check::Ports,
-            format!("{address} reacts to a small request, but not to one of {} KiB, so large packets are probably dropped", LARGE_BYTES / 1024),
-            "compare the MTU of both hosts and of any tunnel between them, and allow ICMP",
-        )
-    })
+            format!("{address} reacts to only some requests, so packets may be lost at random"),
+            "measure the loss between the hosts with `ping`, and check their links and load",
+        );
+    }
+    Finding::problem(
+        Check::Ports,
+        format!(
+            "{address} reacts to a small request, but not to one of {} KiB, so large packets are probably dropped",
+            LARGE_BYTES / 1024
+        ),
+        "compare the MTU of both hosts and of any tunnel between them, and allow ICMP",
+    )
 }
 
 /// The TLS identity with which this host's node connects to its peers.
@@ -123,5 +150,21 @@ impl Peer {
         let remedy =
             "read that node's log, and compare the peer certificates and CAs of both hosts";
         Some(Finding::problem(Check::Ports, format!("{text} from {source}: {error}"), remedy))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_loss_is_not_blamed_on_the_mtu_r21() {
+        let blames_mtu = |last: Arrivals| {
+            cause_of_loss("h:1", &[ONLY_SMALL, last]).remedy.unwrap().contains("MTU")
+        };
+        assert!(blames_mtu(ONLY_SMALL));
+        for last in [(Some(true), Some(true)), (Some(false), Some(false)), (Some(true), None)] {
+            assert!(!blames_mtu(last), "{last:?}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Renders the findings of `doctor` as text. Pure.
 
 use agent::{
-    doctor::{CheckStatus, Finding},
+    doctor::{Check, CheckStatus, Finding},
     layout::{Page, Tone},
 };
 use host::serde_name;
@@ -26,7 +26,9 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
     }
     let mut listed: Vec<&Finding> =
         findings.iter().filter(|it| is_verbose || it.result != CheckStatus::Passed).collect();
-    listed.sort_by_key(|finding| std::cmp::Reverse(finding.result));
+    // A full or read-only disk comes first, because it stops nodes and agents.
+    let is_cause = |it: &Finding| (it.check, it.result) == (Check::Disks, CheckStatus::Problem);
+    listed.sort_by_key(|finding| std::cmp::Reverse((finding.result, is_cause(finding))));
     while let Some(&first) = listed.first() {
         // Findings that differ only in their check or host are printed together.
         let is_alike = |it: &&Finding| (it.result, &it.text) == (first.result, &first.text);
@@ -66,8 +68,6 @@ fn distinct(words: impl Iterator<Item = String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use agent::doctor::Check;
-
     use super::*;
 
     #[test]

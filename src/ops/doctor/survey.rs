@@ -34,6 +34,7 @@ const CALL_MAX: Duration = Duration::from_secs(25);
 const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 const PACKAGED: &str = "/etc/etcd-manager/agent.toml";
 const START: &str = "start the agent on that host, and check the firewall and the agent's log. A new host answers only after `apply` has set it up. If the host is permanently lost, run `etcd-manager member move NODE --host NEW-HOST --ssh root` or, without a quorum, `etcd-manager recover --lost NODE,...`";
+const NOT_LISTENING: &str = "run `etcd-manager doctor --local` as root on that host. If it finds no cause, start the agent, and check its log and the firewall. A new host answers only after `apply` has set it up";
 
 /// The options that select the hosts.
 #[derive(Debug)]
@@ -348,6 +349,8 @@ fn unreachable(host: &str, reason: &str) -> Fault {
     }
     let remedy = if reason.contains(agent::BLOCKED) {
         "check that host's mounts and its kernel log"
+    } else if reason.contains("Connection refused") {
+        NOT_LISTENING
     } else {
         START
     };
@@ -371,4 +374,16 @@ fn refused(host: &str, status: &Status) -> Fault {
         _ => return unreachable(host, &connection::reason(status)),
     };
     Fault { text: text.to_owned(), remedy }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_refuses_the_connection_is_examined_locally() {
+        let refusal = std::io::Error::from(nix::errno::Errno::ECONNREFUSED).to_string();
+        assert_eq!(unreachable("h1", &refusal).remedy, NOT_LISTENING);
+        assert_eq!(unreachable("h1", "no connection within 1s").remedy, START);
+    }
 }

@@ -17,6 +17,12 @@ impl SmallDisk {
         mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
         Ok(Self(path.to_owned()))
     }
+
+    /// Makes the mount read-only. No file on it may be open for writing.
+    pub(crate) fn forbid_writes(&self) -> Result<()> {
+        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+        Ok(mount(None::<&str>, &self.0, None::<&str>, flags, None::<&str>)?)
+    }
 }
 
 impl Drop for SmallDisk {

@@ -8,7 +8,7 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{ctl::Said, hosts::Hosts, manager::Managed, phrases, wait};
+use crate::harness::{ctl::Said, hosts::Hosts, manager::Managed, mount::SmallDisk, phrases, wait};
 
 const SOON: Duration = Duration::from_secs(40);
 const DOCTOR: [&str; 3] = ["doctor", "--output", "json"];
@@ -147,4 +147,20 @@ fn doctor_and_the_bundle_work_without_a_quorum_and_without_an_agent() -> Result<
     let found = Findings::of(&hosts.run_at(15, &local)?, 1)?;
     found.expect("agents", "problem", "10.0.34.15", "")?;
     found.expect("certificates", "problem", "10.0.34.15", "peer.pem").map(drop)
+}
+
+#[test]
+fn a_read_only_disk_is_the_first_problem() -> Result<()> {
+    let managed = Managed::new(1, "")?;
+    let disk = SmallDisk::mount(&managed.root().join("data"), "1g")?;
+    disk.forbid_writes()?;
+    let _squatter = TcpListener::bind(("127.0.0.1", managed.ports[0].0.number()))?;
+    let found = Findings::of(&managed.run(&DOCTOR)?, 1)?;
+    for dir in ["data/n1", "data/agent"] {
+        found.expect("disks", "problem", "", dir)?;
+    }
+    let text = managed.ended(&["doctor", "--local"], 1)?;
+    let first = text.lines().find(|line| line.starts_with("problem:"));
+    ensure!(first.is_some_and(|line| line.contains("disks")), "{text}");
+    Ok(())
 }
