@@ -23,7 +23,7 @@ use pki::{
 };
 use spec::{
     accounts::Login,
-    tls::{bare, names_of_host},
+    tls::{HOSTS_DIR, bare, names_of_host},
 };
 
 use self::{online::Rotation, revoke::Revoke, upgrade::Upgrade};
@@ -282,12 +282,15 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
                     format!("{name} is a user, not a host; pass --for operator, reader or client");
                 return Err(Failure::new(REFUSED, text));
             }
+            check_renewable(&store, &request)?;
             ui.error(&format!(
                 "note: {name} is not in the spec yet, and is treated as a host. If its URLs will \
                  use other names, add them with --san. For an application, pass `--for client`"
             ));
         }
         request.hosts.extend(known.filter(|_| issue.location.spec.is_some()).unwrap_or_default());
+    } else {
+        check_renewable(&store, &request)?;
     }
     if issue.days.is_some() && found.renews() {
         let text = "--days does not apply to hosts that renew; set `lifetime` under [tls]";
@@ -298,6 +301,22 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
     }
     print(&store.issue_host(&request, found.spec.and_then(|spec| spec.renewal))?, ui);
     Ok(Outcome::Done)
+}
+
+/// Keeps `--renew` with a mistyped name from creating a host.
+fn check_renewable(store: &Store, request: &IssueRequest) -> Result<(), Failure> {
+    let name = &request.name;
+    let has_dir = [HOSTS_DIR, pki::store::PEOPLE]
+        .iter()
+        .any(|it| store.dir.join(it).join(bare(name)).exists());
+    if !request.renew || has_dir || store.is_enrolled(name) {
+        return Ok(());
+    }
+    let text = format!(
+        "{name} has no certificate to renew\nFor a new host, omit --renew. To list the names, run:\n  etcd-manager pki show --dir {}",
+        base::shell::word(&store.dir.to_string_lossy())
+    );
+    Err(Failure::new(REFUSED, text))
 }
 
 /// Replaces the issuer of an enrolled host through its agent.

@@ -36,6 +36,8 @@ fn a_declared_user_without_a_directory_is_not_taken_for_a_host() -> Result<()> {
     managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
     managed.ended(&["pki", "issue", "web", "--renew"], 5)?;
     ensure!(!managed.root().join("pki/hosts/web").exists(), "web got an issuer");
+    managed.ended(&["pki", "issue", "wbe", "--renew"], 5)?;
+    ensure!(!managed.root().join("pki/hosts/wbe").exists(), "a typo got an issuer");
     managed.ended(&["pki", "issue", "web", "--renew", "--for", "client"], 0)?;
     let web = authority::inspect(&managed.root().join("pki/people/web/client.pem"))?;
     ensure!(web[0].common_name.is_empty(), "{web:?}");
