@@ -65,9 +65,14 @@ async fn restart_all(
         );
         return Err(Failure::new(REFUSED, text));
     }
-    // A node on a host that was confirmed lost stays in the spec.
+    // A node that a recovery or restore left out stays in the spec, and may still show its old ID.
+    let lineage = connect::lineage(agent).await.ok().flatten();
+    let is_outside = |member: &MemberReport| {
+        member.id.is_none()
+            || lineage.as_ref().is_some_and(|it| it.members().all(|name| name != member.name))
+    };
     let (absent, present): (Vec<_>, Vec<_>) =
-        members.iter().partition(|member| member.id.is_none() && member.health == "unknown");
+        members.iter().partition(|member| is_outside(member) && member.health == "unknown");
     let mut left: BTreeSet<String> = present.iter().map(|member| member.name.clone()).collect();
     if left.is_empty() {
         return Err(Failure::failed(
