@@ -236,7 +236,8 @@ impl<'a> Comparison<'a> {
         }
         let (after, until) = (self.since.revision, self.until.revision);
         let window = Window { epoch: self.until.epoch, after, until, prefix: self.prefix };
-        let (mut recent, mut omitted, mut table) = (VecDeque::new(), 0, print::Timeline::default());
+        let (mut recent, mut omitted, mut table) =
+            (VecDeque::new(), 0, print::Timeline::up_to(until));
         if !self.arguments.all {
             reporter.step("Reading revisions".to_owned());
         }

@@ -62,21 +62,27 @@ pub(super) fn net(net: &NetChange, reporter: &mut dyn Reporter) {
 }
 
 /// The table of revisions. Its columns have fixed widths because it is printed while it is read.
-#[derive(Default)]
 pub(super) struct Timeline {
+    /// The width of the column of revisions.
+    width: usize,
     has_heading: bool,
 }
 
 impl Timeline {
+    pub(super) fn up_to(revision: i64) -> Self {
+        Self { width: revision.to_string().len().max(10), has_heading: false }
+    }
+
     pub(super) fn entry(&mut self, entry: &Activity, reporter: &mut dyn Reporter) {
+        let width = self.width;
         if !reporter.is_json() && !std::mem::replace(&mut self.has_heading, true) {
             reporter.line(&format!(
-                "\n{:>10}  {:20}  {:>7}  {:>7}  KEYS",
+                "\n{:>width$}  {:20}  {:>7}  {:>7}  KEYS",
                 "REVISION", "TIME", "PUTS", "DELETES"
             ));
         }
         match entry {
-            Activity::Revision(activity) => revision(activity, reporter),
+            Activity::Revision(activity) => revision(activity, width, reporter),
             Activity::Gap { first, last, cause } if reporter.is_json() => {
                 reporter.json_line(
                     "gap",
@@ -85,13 +91,13 @@ impl Timeline {
             }
             Activity::Gap { first, last, cause } => {
                 let cause = cause.as_deref().unwrap_or("not recorded");
-                reporter.line(&format!("{:>10}  {}: {cause}", "GAP", revisions(*first, *last)));
+                reporter.line(&format!("{:>width$}  {}: {cause}", "GAP", revisions(*first, *last)));
             }
         }
     }
 }
 
-fn revision(activity: &RevisionActivity, reporter: &mut dyn Reporter) {
+fn revision(activity: &RevisionActivity, width: usize, reporter: &mut dyn Reporter) {
     let RevisionActivity { revision, since_ms, at_ms, puts, deletes } = activity;
     let mut keys = puts.clone();
     keys.add(&deletes.prefix, deletes.count);
@@ -100,10 +106,16 @@ fn revision(activity: &RevisionActivity, reporter: &mut dyn Reporter) {
         let fields = json!({ "revision": revision, "since_ms": since_ms, "at_ms": at_ms, "puts": puts, "deletes": deletes, "prefix": prefix });
         return reporter.json_line("revision", fields);
     }
+    // An interval does not fit into the column.
+    let earliest = if *at_ms <= since_ms + PRECISE_MS {
+        String::new()
+    } else {
+        format!("  (or as early as {})", timestamp(*since_ms))
+    };
     let wildcard = if keys.count > 1 { "*" } else { "" };
     reporter.line(&format!(
-        "{revision:>10}  {:20}  {puts:>7}  {deletes:>7}  {prefix}{wildcard}",
-        time(*since_ms, *at_ms)
+        "{revision:>width$}  {:20}  {puts:>7}  {deletes:>7}  {prefix}{wildcard}{earliest}",
+        timestamp(*at_ms)
     ));
 }
 
