@@ -109,8 +109,8 @@ fn obstacle(host: &str, voter: &Voter) -> Option<String> {
             )
         }
         Voter::Unreachable { reason } => format!(
-            "the agent on {host} is unreachable ({reason}). Start it, or pass `--confirm-lost \
-             {host}` if that host is permanently off"
+            "the agent on {host} is unreachable ({reason}). Start it. Only if that host is \
+             permanently off, pass `--confirm-lost {host}`"
         ),
     })
 }

@@ -50,6 +50,7 @@ mod state_lost;
 mod stock_adopt;
 mod stock_flags;
 mod stock_recovery;
+mod stopped_agents;
 mod succession;
 mod trust;
 mod unconfirmed;

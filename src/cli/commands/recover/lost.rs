@@ -22,7 +22,7 @@ use wire::agentpb::{EvidenceResponse, agent_client::AgentClient};
 use super::{
     Job, check_possible, consent,
     document::Plan,
-    names::{Lost, MAY_SERVE},
+    names::{Lost, MAY_SERVE, ONLY_AGENTS},
     snapshot_file,
     verdict::{Situation, with_lost},
 };
@@ -63,10 +63,18 @@ pub(super) async fn recover(
         of_voters.extend(voters.into_iter().map(|voter| voter.host));
         of_agents.extend(connect::status(&mut agent).await?.hosts.into_iter().map(|it| it.host));
     }
-    let lost = Lost::find(spec, names, &[of_voters.as_slice(), &of_agents].concat()).await?;
+    let others = [of_voters.as_slice(), &of_agents].concat();
+    let lost = Lost::find(spec, names, &others, Box::pin(lacks_only_agents(&job))).await?;
     let mut hosts = lost.hosts.clone();
     hosts.retain(|host| has_node(host) || of_voters.contains(host));
     Box::pin(recover_without(&Job { hosts: &hosts, ..job }, &lost, ui)).await
+}
+
+/// Whether an agent without a quorum observes that the members have one.
+async fn lacks_only_agents(job: &Job<'_>) -> bool {
+    let agent = connect::find_agent(job.spec, &job.arguments.agent_options).await;
+    let Some(mut agent) = agent else { return false };
+    job.evidence(&mut agent).await.is_ok_and(|it| it.serves && !it.has_majority)
 }
 
 /// The hosts of `job` are those of `lost` that have a node or a voter.
@@ -164,6 +172,9 @@ impl<'a> Run<'a> {
             return Err(refused(reason)); // R1
         }
         if let Some(reason) = self.lost.nodes.iter().find_map(|it| not_lost(it, self.lost, plan)) {
+            if plan.serves() && !evidence.has_majority && self.lost.hosts.is_empty() {
+                return Err(refused(&format!("a host that responds is not lost\n{ONLY_AGENTS}")));
+            }
             // The names of a run that has finished in the background now belong to rebuilt nodes.
             let last = restore::last_recovery(&mut agent.clone()).await?;
             if !plan.serves() || last.is_none_or(|it| it.attempt.epoch.get() != plan.replaces) {
@@ -183,7 +194,9 @@ impl<'a> Run<'a> {
             }
             Some(_) => {
                 let reasons = group.map(Group::obstacles).unwrap_or_default().join("\n  ");
-                let text = format!("the control group cannot be recovered yet:\n  {reasons}");
+                let members = if plan.serves() { "the members have a quorum, but " } else { "" };
+                let text =
+                    format!("{members}the control group cannot be recovered yet:\n  {reasons}");
                 return Err(refused(&with_lost(&text)));
             }
         }

@@ -9,6 +9,8 @@ use spec::ClusterSpec;
 const PROBE_MAX: Duration = Duration::from_secs(2);
 /// R21: a host that responds may belong to a quorum that this command has not seen.
 pub(super) const MAY_SERVE: &str = "The host may still be serving; check with `etcd-manager status` on it. Only if it has no quorum and you give it up, power it off";
+/// Replaces any advice about `--lost` while only agents are missing.
+pub(super) const ONLY_AGENTS: &str = "The members have a quorum and need no recovery; only the agents lack one.\nStart each missing agent, as root on its host:\n  service etcd start";
 
 /// What an operator has declared lost.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,31 +23,36 @@ pub(super) struct Lost {
 
 impl Lost {
     /// Resolves node, host and zone names, and refuses a host that responds (R1). `others` are known hosts that the spec may lack.
+    /// `lacks_only_agents` is awaited only to explain a refusal.
     pub(super) async fn find(
         spec: &ClusterSpec,
         names: &[String],
         others: &[String],
+        lacks_only_agents: impl Future<Output = bool>,
     ) -> Result<Self, Failure> {
         let mut lost = Self::resolve(spec, names, others)?;
         let signs = join_all(lost.hosts.iter().map(|host| sign_of_life(spec, host))).await;
         let mut unreachable = Vec::new();
         for (host, sign) in lost.hosts.into_iter().zip(signs) {
-            match sign {
-                None => unreachable.push(host),
-                Some(sign) if names.iter().any(|it| hosts_of_zone(spec, it).contains(&host)) => {
-                    let text = format!(
-                        "nothing was changed: the zone of {host} is not lost: {sign}. Name only the lost hosts in `--lost`. {MAY_SERVE}"
-                    );
-                    return Err(Failure::new(REFUSED, text));
-                }
-                Some(sign) if names.contains(&host) && spec.node(&host).is_none() => {
-                    let text = format!(
-                        "nothing was changed: {host} is not lost: {sign}. Leave it out of `--lost`, and make sure that its agent runs. {MAY_SERVE}"
-                    );
-                    return Err(Failure::new(REFUSED, text));
-                }
-                Some(_) => {}
-            }
+            let Some(sign) = sign else {
+                unreachable.push(host);
+                continue;
+            };
+            let (subject, next) = if names.iter().any(|it| hosts_of_zone(spec, it).contains(&host))
+            {
+                (format!("the zone of {host}"), "Name only the lost hosts in `--lost`")
+            } else if names.contains(&host) && spec.node(&host).is_none() {
+                (host, "Make sure that its agent runs, then leave it out of `--lost`")
+            } else {
+                continue;
+            };
+            let next = if lacks_only_agents.await {
+                ONLY_AGENTS.to_owned()
+            } else {
+                format!("{next}. {MAY_SERVE}")
+            };
+            let text = format!("nothing was changed: {subject} is not lost: {sign}\n{next}");
+            return Err(Failure::new(REFUSED, text));
         }
         lost.hosts = unreachable;
         Ok(lost)

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 pub(crate) const NOT_NEEDED: &str = "No recovery is needed";
+pub(crate) const ONLY_AGENTS_LACK_QUORUM: &str = "only the agents lack one";
 pub(crate) const HAS_QUORUM: &str = "the cluster has a quorum";
 pub(crate) const THIS_MACHINE: &str = "this machine";
 pub(crate) const NO_USABLE_DATA: &str = "no member has usable data";
