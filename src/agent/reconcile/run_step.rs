@@ -22,7 +22,7 @@ use crate::{
 /// The final line of `destroy`.
 pub(crate) const DESTROYED: &str =
     "destroyed; all data is archived (see `etcd-manager archives list --all-hosts`)";
-const LOST_ONLY: &str = "every named node is on a host that is permanently lost";
+const LOST_ONLY: &str = "every named node is on a host that was declared lost";
 
 /// Commits the intent, runs the step between its hooks, and commits the outcome. The inner result
 /// is the step's.

@@ -8,7 +8,7 @@ use ops::{
     certificates, connect,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
-    reporter::Reporter,
+    reporter::{Output, Reporter},
 };
 use spec::{
     ClusterSpec, Loaded,
@@ -113,7 +113,13 @@ pub(super) async fn run(
     if add.reset_password {
         ui.error(&if had_password { format!("{name} has the password from its existing file. For a new one, delete that file and repeat this command") } else { format!("{name} has a new password; clients with the old one are now rejected") });
     }
-    base.save(after, how, ui)?;
+    // A new password is no change of the spec.
+    if !add.reset_password
+        || how.request.output == Output::Json
+        || !base.diff(after, how).is_empty()
+    {
+        base.save(after, how, ui)?;
+    }
     let outcome = change.apply(ui).await?;
     credentials.describe(&install_dir, how.request.output, ui);
     if !after.spec.accounts.enabled.unwrap_or(existing.enabled) {
