@@ -8,7 +8,9 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{ctl::Said, hosts::Hosts, manager::Managed, mount::SmallDisk, phrases, wait};
+use crate::harness::{
+    ctl::Said, hosts::Hosts, manager::Managed, mount::SmallDisk, phrases, skip, wait,
+};
 
 const SOON: Duration = Duration::from_secs(40);
 const DOCTOR: [&str; 3] = ["doctor", "--output", "json"];
@@ -151,6 +153,7 @@ fn doctor_and_the_bundle_work_without_a_quorum_and_without_an_agent() -> Result<
 
 #[test]
 fn a_read_only_disk_is_the_first_problem() -> Result<()> {
+    skip::unless_root()?;
     let managed = Managed::new(1, "")?;
     let disk = SmallDisk::mount(&managed.root().join("data"), "1g")?;
     disk.forbid_writes()?;

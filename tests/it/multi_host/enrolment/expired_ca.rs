@@ -7,7 +7,7 @@ use base::{Clock, SystemClock};
 use tls::authority::{AUTHORITY_LIFETIME, Authority};
 
 use super::{APPLY, THREE, site::Site};
-use crate::harness::{hosts::OPERATOR, netns, safety::ensure_safety, wait};
+use crate::harness::{hosts::OPERATOR, netns, oracle, safety::ensure_safety, wait};
 
 /// Long enough to form the cluster.
 const VALIDITY: Duration = Duration::from_secs(60);
@@ -16,8 +16,11 @@ const PROCEDURE: &str = "#replace-an-expired-ca";
 #[test]
 fn soak_commands_name_the_procedure_for_an_expired_ca_and_it_keeps_the_data() -> Result<()> {
     let site = Site::new(3)?;
-    let manager =
-        |code: i32, words: &str| site.expect(code, OPERATOR, &format!("etcd-manager {words}"));
+    // `ctl` needs etcdctl, which the site lacks.
+    let path = format!("PATH=$PATH:{}", oracle::manager().with_file_name("").display());
+    let manager = |code: i32, words: &str| {
+        site.expect(code, OPERATOR, &format!("{path} etcd-manager {words}"))
+    };
     let created = SystemClock.wall() - AUTHORITY_LIFETIME + VALIDITY;
     Authority::create("prod CA old", created)?
         .save(&disk::RealDisk, &site.root.join("work/pki/ca"))?;
