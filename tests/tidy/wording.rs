@@ -1,4 +1,5 @@
 //! Checks that system tests take the manager's wording from tests/it/harness/phrases, and that those phrases are current.
+//! Also checks that the manager does not search for its own wording.
 
 use std::{collections::HashSet, path::Path};
 
@@ -35,6 +36,29 @@ const FIXED_TEXTS: &[&str] = &[
     "user add app",
     "watch was canceled",
     "which only a newer build understands",
+];
+
+/// The phrases that the manager may search for, because they reach it only as text: from etcd, ssh,
+/// sudo, the operating system, a library or a file.
+const EXTERNAL_TEXTS: &[&str] = &[
+    "/etcd-manager agent",
+    "Connection refused",
+    "Host key verification failed",
+    "array table",
+    "been compacted",
+    "connect failed",
+    "corrupt message",
+    "created by ",
+    "etcd-manager agent --",
+    "failed to lookup address",
+    // Ours, but it arrives inside an error of tonic.
+    "no TLS handshake",
+    "refused by peer",
+    "required revision has been compacted",
+    "tunnel error",
+    "unable to resolve",
+    "x509: certificate has expired",
+    "| no effect: ",
 ];
 
 /// Functions and macros whose string arguments describe a step or a failure of the test.
@@ -234,5 +258,33 @@ fn every_phrase_is_still_in_the_source() {
         }
     }
     assert!(checked > 100, "{checked} phrases");
+    none(&faults);
+}
+
+/// Finds literals of several words. `compat.rs` and `legacy.rs` read the fixed texts of older builds.
+#[test]
+fn the_manager_does_not_search_for_its_own_wording() {
+    let is_exempt = |path: &Path| {
+        ["tests.rs", "compat.rs", "legacy.rs"].iter().any(|name| path.ends_with(name))
+            || short(path).contains("/tests/")
+    };
+    let joins_words =
+        |it: &[u8]| it[0].is_ascii_alphabetic() && it[1] == b' ' && it[2].is_ascii_alphabetic();
+    let paths = MANAGER.iter().flat_map(|name| files(&format!("src/{name}"), ".rs"));
+    let mut faults = Vec::new();
+    for path in paths.filter(|path| !is_exempt(path)) {
+        let content = read(&path);
+        for Literal { text, callee, line } in literals(super::code(&content)) {
+            if SEARCHES.contains(&callee)
+                && text.as_bytes().windows(3).any(joins_words)
+                && !EXTERNAL_TEXTS.contains(&text)
+            {
+                faults.push(format!(
+                    "{}:{line}: {text:?}: use a type or a code, or extend EXTERNAL_TEXTS",
+                    short(&path)
+                ));
+            }
+        }
+    }
     none(&faults);
 }
