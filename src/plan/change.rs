@@ -452,10 +452,11 @@ fn archive_former_member(
         }
         None => "its agent does not answer",
     };
-    let text = format!(
-        "{why}; its data is archived only if its host answers ({unknown}); otherwise this wait ends automatically, the data stays there, and the node may keep running"
-    );
-    forecast.notes.push(change_waits(Some(node), text));
+    let text = format!("its old data is archived only if its host answers soon ({unknown})");
+    let mut note = change_waits(Some(node), text);
+    "wait. Without an answer, the data stays there and the node may keep running"
+        .clone_into(&mut note.remedy);
+    forecast.notes.push(note);
 }
 
 fn archive(forecast: &mut Forecast, node: &str, why: &str) {

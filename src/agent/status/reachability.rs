@@ -73,7 +73,7 @@ pub(super) fn expired_certificate(report: &StatusReport) -> Option<Remedy> {
     let mut certificates = report.hosts.iter().flat_map(|host| &host.certificate);
     let file = &certificates.find(|it| it.days_left.is_some_and(|days| days < 0))?.file;
     let text = format!(
-        "replace the expired certificate in {file}; the unreachable hosts may be running. If the CA has expired, follow \"Replace an expired CA\" in docs/guides/change/certificates.md"
+        "replace the expired certificate in {file}; the unreachable hosts may be running. If the CA has expired, follow docs/guides/change/certificates.md#replace-an-expired-ca"
     );
     report.agents_lack_quorum().then(|| Remedy::manual(text))
 }

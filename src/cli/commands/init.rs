@@ -277,9 +277,10 @@ fn write_spec(file: &Path, text: &str, environment: &Environment) -> Result<(), 
 fn next_steps(name: &str, host: &str, file: &Path, ledger: &Ledger) -> String {
     let is_default = file == Path::new(ops::connect::DEFAULT);
     let file = if is_default { String::new() } else { format!(" {}", shown(file)) };
+    let ssh = ops::connect::ssh_user::option(name);
     format!(
         "\nThe current context is now {name}. Review the spec, then create the cluster:\n\n    \
-         etcd-manager apply{file} --ssh root\n\n\
+         etcd-manager apply{file} {ssh}\n\n\
          Without SSH, install etcd-manager on each host and pass it its token within 24 hours:\n\n    \
          etcd-manager join --token-file {}\n\n\
          Then run `etcd-manager apply{file}` here.\n\n\

@@ -16,7 +16,10 @@ use std::{
 
 use agent::{StatusReport, StatusView};
 use clap::Args;
-use host::MemberReport;
+use host::{
+    MemberReport,
+    problem::{AdvisedCommand, capitalised},
+};
 use ops::{
     certificates::register_and_update,
     connect,
@@ -153,10 +156,14 @@ pub(crate) async fn run(
 
 /// Says where to follow advice that names a spec file of another machine.
 fn locate_spec_file(report: &mut StatusReport) {
-    let (Some(advice), Some(file)) = (&mut report.advice, &report.spec_source) else { return };
-    let names_file = advice.command.as_ref().unwrap_or(&advice.text).contains(file);
-    if names_file && !Path::new(file).exists() {
-        advice.text.push_str(". Use the workstation, because this machine lacks the spec file");
+    let Some(file) = report.spec_source.clone().filter(|it| !Path::new(it).exists()) else {
+        return;
+    };
+    let apply = Some(AdvisedCommand::Apply { file: Some(file) });
+    if let Some(mut next) = report.next.clone().filter(|it| it.command == apply) {
+        let place = "use the workstation, because this machine lacks the spec file";
+        next.text = format!("{place}. {}", capitalised(&next.text));
+        report.set_next(next);
     }
 }
 

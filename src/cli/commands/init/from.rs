@@ -56,10 +56,11 @@ pub(super) async fn run(
         Box::pin(check_cluster(&recovered.loaded, environment, ui)).await;
         return Ok(Outcome::Done);
     }
+    let ssh = connect::ssh_user::option(&recovered.loaded.spec.name);
     let option = if is_default { String::new() } else { format!(" --file {}", shown(&file)) };
     ui.line(&format!(
         "\nNo host has been changed. Review the spec, then rebuild the cluster:\n\n    \
-         etcd-manager restore{option} --ssh root --key-file {}\n\n\
+         etcd-manager restore{option} {ssh} --key-file {}\n\n\
          Without SSH, run `etcd-manager join` on each host with its token from {}, and omit --ssh.",
         shown(request.key_file),
         shown(&recovered.pki.join("tokens"))
