@@ -174,6 +174,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("root");
         let write = |text: &str, mode: u32| {
+            // Only root can overwrite a read-only file.
+            std::fs::remove_file(&file).unwrap_or_default();
             std::fs::write(&file, text).unwrap();
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         };
