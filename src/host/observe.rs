@@ -295,6 +295,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let mut observed = Vec::new();
     for (name, (process, probe)) in nodes {
         let paths = node_paths(sources.disk, name, Some(process), spec, sources.state);
+        let data_dir = supervised_dir_fact(sources.disk, paths.clone(), process, probe);
         let answering = divergence::health_of_answering(name, probe, sources.state);
         let observation = NodeObservation {
             name: name.clone(),
@@ -315,11 +316,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
             bad_certificates: spec
                 .node(name)
                 .and_then(|node| bad_certificates(spec, node, sources.now)),
-            data_dir: evaluated(
-                sources,
-                name,
-                supervised_dir_fact(sources.disk, paths, process, probe),
-            ),
+            data_dir: evaluated(sources, name, data_dir),
             missing_rights: probe.rights.fact(sources.credential.as_ref()),
             bad_password: sources.bad_password.clone(),
             has_auth: probe.rights.is_refused()

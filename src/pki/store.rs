@@ -297,7 +297,7 @@ pub fn leaf(file: &Path) -> Result<Certificate, PkiError> {
 
 /// The cause and the next step, if every CA in the bundle has expired.
 pub fn expired_ca(bundle: &Path, now: SystemTime) -> Option<String> {
-    let last = tls::authority::inspect(bundle).ok()?.into_iter().max_by_key(|ca| ca.not_after)?;
+    let last = authority::inspect(bundle).ok()?.into_iter().max_by_key(|ca| ca.not_after)?;
     (last.not_after < now).then(|| expiry_message(bundle, &last))
 }
 

@@ -2,7 +2,7 @@
 
 use control::ControlState;
 use host::problem::{Problem, ProblemCode, Subject};
-use plan::{Note, NoteKind};
+use plan::{NoteKind, Plan};
 use spec::{ClusterSpec, Goal, NodeSpec};
 
 use crate::{
@@ -34,9 +34,7 @@ pub(super) fn notes(facts: &StatusFacts, cluster: &ClusterFacts) -> Vec<Problem>
     if state.awaits_restore {
         notes.push(Problem::of_cluster(ProblemCode::AwaitsRestore, progress::AWAITS_RESTORE));
     }
-    // With a stale state, a recently added member would look foreign, and the operator might remove it.
-    let reliable = plan.notes.iter().filter(|note| stale.is_none() || note.kind != NoteKind::Drift);
-    notes.extend(reliable.filter(|note| !note.is_about_mixing()).map(of_plan));
+    notes.extend(of_plan(plan, stale.is_none()));
     notes.extend(plan.steps.iter().map(|step| {
         Problem::of_cluster(ProblemCode::ChangePending, format!("{}: {}", step.action, step.reason))
     }));
@@ -46,18 +44,22 @@ pub(super) fn notes(facts: &StatusFacts, cluster: &ClusterFacts) -> Vec<Problem>
     notes
 }
 
-fn of_plan(note: &Note) -> Problem {
-    let code = match note.kind {
-        NoteKind::Refused => ProblemCode::ChangeRefused,
-        NoteKind::Blocked => ProblemCode::ChangeBlocked,
-        NoteKind::Wait => ProblemCode::ChangeWaiting,
-        NoteKind::Drift => ProblemCode::Drift,
-    };
-    let problem = match &note.node {
-        Some(node) => Problem::of_node(code, node, &note.text),
-        None => Problem::of_cluster(code, &note.text),
-    };
-    if note.remedy.is_empty() { problem } else { problem.advising(&note.remedy) }
+/// With a stale state, a recently added member would look like drift, and the operator might remove it.
+fn of_plan(plan: &Plan, is_current: bool) -> impl Iterator<Item = Problem> {
+    let reliable = plan.notes.iter().filter(move |note| is_current || note.kind != NoteKind::Drift);
+    reliable.filter(|note| !note.is_about_mixing()).map(|note| {
+        let code = match note.kind {
+            NoteKind::Refused => ProblemCode::ChangeRefused,
+            NoteKind::Blocked => ProblemCode::ChangeBlocked,
+            NoteKind::Wait => ProblemCode::ChangeWaiting,
+            NoteKind::Drift => ProblemCode::Drift,
+        };
+        let problem = match &note.node {
+            Some(node) => Problem::of_node(code, node, &note.text),
+            None => Problem::of_cluster(code, &note.text),
+        };
+        if note.remedy.is_empty() { problem } else { problem.advising(&note.remedy) }
+    })
 }
 
 /// Notes each removed host whose agent is still a voter, because one more failure could then cost
