@@ -11,11 +11,10 @@ use host::{
 use plan::{DataDir, Observation};
 use spec::ClusterSpec;
 
-use self::evidence::{Evidence, pairs};
+use self::evidence::{Evidence, OUTAGES_MIN, pairs};
 use crate::{cluster::host_answer::HostAnswer, quorum_loss::voters};
 
-/// A link with this many recent outages or losses is unstable.
-const OUTAGES_MIN: usize = 3;
+/// A link with this many recent losses is unstable.
 const LOSSES_MIN: usize = 8;
 /// The number of voters up to which every combination of failures is tried.
 const SEARCH_MAX: usize = 11;
@@ -76,8 +75,14 @@ fn crashing(evidence: &Evidence<'_>, node: &str) -> Option<Problem> {
     }
     let (count, last) =
         (evidence.vitals(node)?.crashes, evidence.report(node)?.last_exit.as_ref()?);
-    let text = format!("it crashed {count} times in the last minute; last exit: {}", last.text);
-    Some(Problem::of_node(ProblemCode::MemberCrashing, node, text).advising(&last.remedy))
+    let (mut text, mut remedy) =
+        (format!("it crashed {count} times in the last minute"), "read its log".to_owned());
+    if last.cause != "stopped" {
+        text = format!("{text}; last exit: {}", last.text);
+        remedy = format!("{}. To read its log, run", last.remedy);
+    }
+    let remedy = Remedy::run(remedy, AdvisedCommand::Logs { node: node.to_owned() });
+    Some(Problem::of_node(ProblemCode::MemberCrashing, node, text).with_remedy(remedy))
 }
 
 /// TLS that fails with only some members does not show which side is at fault.
@@ -97,20 +102,23 @@ fn cut_off(evidence: &Evidence<'_>, voters: &[String], node: &str) -> Option<Pro
     let lost: Vec<&str> =
         voters.iter().map(String::as_str).filter(|it| evidence.is_severed(node, it)).collect();
     (!evidence.is_healthy(node) && lost.len() * 2 >= voters.len()).then(|| {
-        let text = format!("it runs, but cannot reach the peer port of {}", lost.join(" or "));
+        let text = format!("it runs, but its peer connections with {} fail", lost.join(" and "));
         Problem::of_node(ProblemCode::MemberCutOff, node, text).with_remedy(check_network())
     })
 }
 
 fn check_network() -> Remedy {
-    Remedy::run("to check the ports and certificates, run", AdvisedCommand::Doctor)
+    Remedy::run(
+        "open the peer port in both directions. To test the ports and certificates, run",
+        AdvisedCommand::Doctor,
+    )
 }
 
 fn link_down(evidence: &Evidence<'_>, one: &str, other: &str) -> Option<Problem> {
     let mut directions = [(one, other), (other, one)].into_iter();
     let (from, to, link) =
         directions.find_map(|(from, to)| Some((from, to, evidence.failing(from, to)?)))?;
-    let text = if evidence.is_severed(one, other) {
+    let text = if evidence.failing(to, from).is_some() {
         format!("{one} and {other} cannot reach each other's peer port: {}", link.error)
     } else {
         format!("{from} cannot reach {to} at {}: {}", link.url, link.error)
@@ -139,14 +147,14 @@ fn link_unstable(evidence: &Evidence<'_>, one: &str, other: &str) -> Option<Prob
 /// The cluster can serve while some voter reaches a majority. A crashing voter counts as failed.
 fn tolerance(evidence: &Evidence<'_>, voters: &[String]) -> Option<i64> {
     if !voters.iter().any(|it| evidence.is_crashing(it))
-        && !pairs(voters).any(|(one, other)| evidence.is_severed(one, other))
+        && !pairs(voters).any(|(one, other)| evidence.is_unreliable(one, other))
     {
         return None;
     }
     let steady: Vec<&String> =
         voters.iter().filter(|it| evidence.is_healthy(it) && !evidence.is_crashing(it)).collect();
     let (count, quorum) = (steady.len(), voters.len() / 2 + 1);
-    let reaches = |one: usize, other: usize| !evidence.is_severed(steady[one], steady[other]);
+    let reaches = |one: usize, other: usize| !evidence.is_unreliable(steady[one], steady[other]);
     // The size of the largest set of survivors that cannot serve.
     let mut stuck = quorum - 1;
     for set in 0..(1_usize << count.min(SEARCH_MAX)) {

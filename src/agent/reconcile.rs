@@ -303,7 +303,13 @@ impl Reconciler {
                 .await);
         };
         if late {
-            let reason = format!("timed out before this step: {}", first.action);
+            let cause =
+                plan.awaited_instability(&goal, &observation).map(|it| format!(", because {it}"));
+            let reason = format!(
+                "timed out before this step: {}{}",
+                first.action,
+                cause.unwrap_or_default()
+            );
             return Ok(self.defer(&goal, StepOutcome::TimedOut(reason)).await);
         }
         // R11: after one failed transfer, the leader is restarted anyway.

@@ -2,7 +2,7 @@
 //! table. Fields that end in `_ms` are Unix times in milliseconds unless noted otherwise.
 
 mod accounts;
-mod advice;
+pub(crate) mod advice;
 pub(crate) mod backups;
 pub(crate) mod client_certificates;
 mod comparison;
@@ -335,6 +335,9 @@ pub struct HostReport {
     /// Whether it answers the command although `answers` is false. Set by the command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answers_client: bool,
+    /// Whether an operator has confirmed that the host is permanently lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
     /// Why it is unreachable.
     pub reason: Option<String>,
     /// A lower bound on the offset of its clock from the reporting agent's, in milliseconds;

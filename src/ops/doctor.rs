@@ -55,6 +55,14 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     let mut examined: Vec<(&str, &HostDiagnosis)> = Vec::new();
     let mut readings = Vec::new();
     for (host, answer) in survey.hosts.iter().zip(&answers) {
+        if is_lost(survey, host) {
+            let remedy =
+                "keep it off until it is wiped. `etcd-manager status` shows how to move its node";
+            findings.push(
+                Finding::problem(Check::Agents, "the host was declared lost", remedy).on(host),
+            );
+            continue;
+        }
         findings.push(agent_finding(survey, host, answer).on(host));
         let Some(found) = &answer.content else {
             let remedy = match &answer.fault {
@@ -74,7 +82,8 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     let drain = survey.status.as_ref().ok().and_then(|status| status.drain.as_ref());
     let drain = drain.filter(|it| matches!(it.phase, DrainPhase::Draining | DrainPhase::Drained));
     let drained = drain.map(|it| it.nodes.as_slice()).unwrap_or_default();
-    findings.extend(ports::evaluate(&examined, survey.is_applied, drained));
+    let of_ports = ports::evaluate(&examined, survey.is_applied, drained).into_iter();
+    findings.extend(of_ports.filter(|it| !is_lost(survey, &it.host)));
     findings.extend(clocks::evaluate(&readings, survey.host_count()));
     findings.extend(survey.spec().and_then(|spec| round_trip::evaluate(spec, &examined)));
     findings.extend(of_cluster(survey));
@@ -90,6 +99,10 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     let ssh = ssh_user::option(diagnosis.cluster.as_deref().unwrap_or_default());
     diagnosis.rewrite(|text| ssh_user::fill(text, &ssh));
     diagnosis
+}
+
+fn is_lost(survey: &Survey<'_>, host: &str) -> bool {
+    survey.status.iter().flat_map(|it| &it.hosts).any(|it| it.lost && it.host == host)
 }
 
 fn agent_finding(survey: &Survey<'_>, host: &str, answer: &HostResponse<HostDiagnosis>) -> Finding {

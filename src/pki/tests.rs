@@ -235,9 +235,9 @@ fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
     let day = Duration::from_secs(24 * 3600);
     store.now += authority::AUTHORITY_LIFETIME - day;
     store.issue(&issue_request("ann", Holder::Operator)).unwrap();
-    assert_eq!(crate::store::expired_ca(&store.authority_file(), store.now), None);
+    assert_eq!(expired_ca(&store.authority_file(), store.now), None);
     store.now += 2 * day;
-    assert!(crate::store::expired_ca(&store.authority_file(), store.now).is_some());
+    assert!(expired_ca(&store.authority_file(), store.now).is_some());
     let shown = store.show().unwrap().certificates;
     assert_eq!(shown.iter().map(|it| it.state).collect::<Vec<_>>(), ["expired", "unusable"]);
     let problem = shown[1].problem.as_ref().unwrap();

@@ -5,7 +5,7 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Instability {
     Crashing(String),
-    /// Neither node can connect to the other's peer port.
+    /// The link fails in at least one direction, or keeps failing.
     Severed(String, String),
 }
 
@@ -23,7 +23,7 @@ impl fmt::Display for Instability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Crashing(node) => write!(f, "{node} has crashed repeatedly in the last minute"),
-            Self::Severed(one, other) => write!(f, "{one} and {other} cannot reach each other"),
+            Self::Severed(one, other) => write!(f, "the link between {one} and {other} is failing"),
         }
     }
 }

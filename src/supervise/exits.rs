@@ -201,7 +201,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::DataDirRefused,
         action: ExitAction::Strike,
-        remedy: "give the node's user write access to the data directory and read access to its certificates and keys",
+        remedy: "check that its disk is not read-only, and that the node's user can write to the data directory and read its certificates and keys",
         matches: |facts| {
             facts.failed() && facts.logged(&["permission denied", "read-only file system"])
         },

@@ -17,7 +17,7 @@ pub struct NodeState {
     pub phase: Phase,
     /// Automatic restarts since the last requested start.
     pub restarts: u64,
-    /// The times of the latest crashes since that start.
+    /// The times of the latest crashes with the current settings.
     pub crashes: Vec<Instant>,
     /// The last exit, if there was one.
     pub last_end: Option<EndSeen>,

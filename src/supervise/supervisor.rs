@@ -28,7 +28,7 @@ use crate::{
     error::SupervisorError,
     policy::RestartPolicy,
     process::ProcessWatch,
-    record::{NodeDir, RunRecord, ShimConfig},
+    record::{NodeDir, Record, RunRecord, ShimConfig},
     restarts::RestartHistory,
     state::{NodeEvent, NodeState, Phase},
 };
@@ -248,9 +248,12 @@ impl Task {
             Phase::Foreign { .. } | Phase::Stopped | Phase::Held | Phase::BackingOff { .. } => {}
         }
         self.history.forget();
+        // A restart with the same settings does not remove the cause of a crash.
+        let is_unchanged = matches!(phase, Phase::Stopped)
+            && matches!(self.dir.run(&*self.context.disk), Record::Known(run) if run.launch.changes(&config.launch).is_empty());
         self.publish.send_modify(|state| {
             state.restarts = 0;
-            state.crashes.clear();
+            state.crashes.retain(|_| is_unchanged);
         });
         self.launch(config).await
     }

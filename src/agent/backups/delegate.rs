@@ -32,6 +32,7 @@ pub(super) async fn delegate(
     progress: &ProgressSender,
 ) -> Result<String, BackupError> {
     let mut causes = vec![cause.to_string()];
+    let mut is_alike = true;
     for host in other_hosts(cluster) {
         let last = causes.last().map_or("", String::as_str);
         progress.note(format!("warning: {last}; trying {host}")).await;
@@ -56,6 +57,10 @@ pub(super) async fn delegate(
             Ok(end) => causes.push(end.text),
             Err(status) => causes.push(format!("{host}: {}", describe(&status))),
         }
+        is_alike &= causes.last() == Some(&format!("{host}: {cause}"));
+    }
+    if is_alike && causes.len() > 1 {
+        causes = vec![format!("on every host: {cause}")];
     }
     causes.dedup();
     Err(Failure::AllHosts(causes).into())

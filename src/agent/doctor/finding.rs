@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use spec::Diagnostic;
 
 use crate::status::{
-    StatusReport, client_certificates::ClientCertificateReport, rebuild::RebuildReport,
+    StatusReport, advice::SEE_DOCTOR, client_certificates::ClientCertificateReport,
+    rebuild::RebuildReport,
 };
 
 /// A group of checks.
@@ -109,6 +110,7 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         Some(command) => format!("{}: `{command}`", advice.text),
         None => advice.text.clone(),
     });
+    let advice = advice.map(|it| it.replace(SEE_DOCTOR, ""));
     let advice = report.connection_remedy().or(advice);
     let next = |fallback: &str| advice.clone().unwrap_or_else(|| fallback.to_owned());
     if report.members.is_empty() || report.removed {
@@ -123,9 +125,6 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         summary += ", so the quorum is unknown";
     } else if report.quorum.tolerance < 0 {
         summary += ", so the cluster has no quorum";
-    }
-    if let Some(fault) = report.control_fault() {
-        summary += &format!("; {fault}");
     }
     let is_well = healthy == voters && !report.agents_lack_quorum();
     let mut findings = vec![if is_well {

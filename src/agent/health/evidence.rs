@@ -13,6 +13,10 @@ const FAILURE_MIN: Duration = Duration::from_secs(5);
 const SETTLED: Duration = Duration::from_secs(10);
 /// A shorter silence of only the peer port may be due to load.
 const SILENCE_MIN: Duration = Duration::from_secs(20);
+/// A health check starts every second.
+const READ_AGE_MAX: Duration = Duration::from_secs(2);
+/// A link with this many recent outages flaps.
+pub(super) const OUTAGES_MIN: usize = 3;
 const CRASHES_MIN: usize = 2;
 const RESTARTS_MIN: u64 = 3;
 
@@ -41,8 +45,11 @@ impl Evidence<'_> {
     }
 
     pub(super) fn is_crashing(&self, node: &str) -> bool {
-        self.vitals(node).is_some_and(|it| it.crashes >= CRASHES_MIN)
-            && self.report(node).is_some_and(|it| it.restarts >= RESTARTS_MIN)
+        // A requested restart resets `restarts`, but not `crashes`.
+        let crashes = self.vitals(node).map_or(0, |it| it.crashes);
+        crashes > CRASHES_MIN
+            || crashes == CRASHES_MIN
+                && self.report(node).is_some_and(|it| it.restarts >= RESTARTS_MIN)
     }
 
     /// For how long the node has ignored its own agent, unless a start or a copy explains that.
@@ -84,9 +91,25 @@ impl Evidence<'_> {
         fails.then_some(link)
     }
 
-    /// Raft works while either of two members can connect to the other.
+    /// One direction suffices, because a member keeps writing to a stream whose packets are dropped.
     pub(super) fn is_severed(&self, one: &str, other: &str) -> bool {
-        self.failing(one, other).is_some() && self.failing(other, one).is_some()
+        self.failing(one, other).is_some() || self.failing(other, one).is_some()
+    }
+
+    /// Whether the link is severed, or flaps.
+    pub(super) fn is_unreliable(&self, one: &str, other: &str) -> bool {
+        let both = [self.link(one, other), self.link(other, one)];
+        self.is_severed(one, other)
+            || both.into_iter().flatten().any(|it| it.outages >= OUTAGES_MIN)
+    }
+
+    /// The voters that count as healthy only by an earlier check, while this observation's own read
+    /// through them has failed.
+    pub(crate) fn unconfirmed(&self) -> Vec<String> {
+        let hosts =
+            self.answers.iter().flat_map(|it| &it.facts).filter(|it| it.members.known().is_none());
+        let late = hosts.flat_map(|it| &it.vitals).filter(|(_, it)| it.read_age >= READ_AGE_MAX);
+        late.map(|(node, _)| node.clone()).filter(|node| self.is_healthy(node)).collect()
     }
 
     /// The reasons not to rely on voters that may be healthy now.
@@ -97,7 +120,7 @@ impl Evidence<'_> {
             .map(|node| node.name.clone())
             .collect();
         let crashing = voters.iter().filter(|node| self.is_crashing(node));
-        let severed = pairs(&voters).filter(|(one, other)| self.is_severed(one, other));
+        let severed = pairs(&voters).filter(|(one, other)| self.is_unreliable(one, other));
         let severed = severed.map(|(one, other)| Instability::Severed(one.clone(), other.clone()));
         crashing.cloned().map(Instability::Crashing).chain(severed).collect()
     }

@@ -31,7 +31,12 @@ pub(super) fn problem(
     }
     let text = format!("its process runs, but has not answered for {} s", silence.as_secs());
     let remedy = if can_start(evidence, node) {
-        Remedy::run("if that lasts, run", AdvisedCommand::Restart { node: node.to_owned() })
+        let text = if state.paused.is_some() {
+            "if that lasts, end the pause and run"
+        } else {
+            "if that lasts, run"
+        };
+        Remedy::run(text, AdvisedCommand::Restart { node: node.to_owned() })
             .only_if(Precondition::ProblemLasts)
     } else {
         Remedy::run("run", AdvisedCommand::Doctor)

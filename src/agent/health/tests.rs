@@ -82,11 +82,10 @@ impl Scene {
 type Edit = fn(&mut Scene);
 
 #[test]
-fn only_a_link_that_fails_both_ways_lowers_the_tolerance() {
+fn a_link_that_fails_in_either_direction_lowers_the_tolerance() {
     let mut scene = Scene::new(3);
     scene.link("n3", "n2", LinkState::Closed);
-    assert_eq!(scene.verdict(), (vec![ProblemCode::LinkDown], None));
-    assert!(scene.evidence().instabilities().is_empty());
+    assert_eq!(scene.verdict(), (vec![ProblemCode::LinkDown], Some(0)));
     scene.sever("n2", "n3");
     assert_eq!(scene.verdict(), (vec![ProblemCode::LinkDown], Some(0)));
     assert_eq!(scene.evidence().instabilities(), [Instability::Severed("n2".into(), "n3".into())]);
@@ -123,7 +122,8 @@ fn a_start_a_stop_or_missing_data_is_no_fault_of_a_link_r21() {
 fn a_node_gets_only_its_most_specific_problem() {
     let mut scene = Scene::new(3);
     scene.link("n1", "n2", LinkState::Open).outages = 3;
-    assert_eq!(scene.verdict(), (vec![ProblemCode::LinkUnstable], None));
+    assert_eq!(scene.verdict(), (vec![ProblemCode::LinkUnstable], Some(0)));
+    assert_eq!(scene.evidence().instabilities().len(), 1);
     scene.link("n2", "n1", LinkState::Rejected);
     scene.link("n2", "n3", LinkState::Rejected);
     assert_eq!(scene.verdict().0, [ProblemCode::CertificateRejected]);
@@ -173,4 +173,13 @@ fn restarts_of_hung_processes_are_limited_r16() {
         }
     }
     assert_eq!(state.hung_restarts_ms, [0, 600_000, 1_200_000, 86_400_000]);
+}
+
+#[test]
+fn an_earlier_health_check_does_not_outweigh_a_failed_read_r21() {
+    let mut scene = Scene::new(3);
+    scene.vitals("n2").read_age = MINUTE;
+    assert!(scene.evidence().unconfirmed().is_empty());
+    scene.facts().members = Fact::Unknown("timed out".into());
+    assert_eq!(scene.evidence().unconfirmed(), ["n2"]);
 }

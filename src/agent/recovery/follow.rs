@@ -126,9 +126,7 @@ async fn served(cluster: &AgentContext, recovery: &Recovery) -> Served {
         return Served::ByAll(format!("every node is healthy. See `{report}`"));
     }
     Served::ByAll(format!(
-        "every remaining node is healthy. See `{report}`. To replace {}, run `etcd-manager \
-         member move NODE --host HOST`, with `--ssh root` for an empty host; to remove it, run \
-         `etcd-manager member remove NODE`",
+        "every remaining node is healthy. See `{report}`. `etcd-manager status` shows how to replace {}",
         lost.join(", ")
     ))
 }

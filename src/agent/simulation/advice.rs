@@ -3,6 +3,7 @@
 //! An idle cluster that has not converged must have advice, the advice must converge within a few
 //! commands, and a refused command must not be advised again in the same state.
 
+use control::DrainPhase;
 use host::problem::{AdvisedCommand, Precondition, Remedy};
 use rand::RngExt as _;
 use tokio::time::{Duration, Instant, sleep, timeout};
@@ -100,8 +101,7 @@ fn choose(operator: &mut Operator, next: Remedy, waited: Duration) -> Option<Adv
     let (has_no_data, holder) = (has_no_data(&world), holder_to_undrain(&world));
     // The agents do not know of the simulated backup, so they cannot advise its restore.
     if has_no_data && world.log.state().paused.is_none() {
-        let restore = AdvisedCommand::Restore { snapshot: None };
-        return Some(holder.map_or(restore, |host| AdvisedCommand::Undrain { host }));
+        return Some(AdvisedCommand::Restore { snapshot: None });
     }
     let holds = match next.only_if {
         None | Some(Precondition::DiskIsMounted) => true,
@@ -155,9 +155,9 @@ fn position(world: &World, node: &str) -> usize {
     world.nodes.iter().position(|it| it.name == node).expect("a simulated node")
 }
 
-/// The drained host, unless its reboot must end the drain.
+/// The drained host, unless its reboot must end the drain, or it is already returning.
 fn holder_to_undrain(world: &World) -> Option<String> {
-    let drain = world.log.state().drain.as_ref()?;
+    let drain = world.log.state().drain.as_ref().filter(|it| it.phase != DrainPhase::Returning)?;
     let current = world.nodes[world.index_of(&drain.host)].boot_id();
     drain.boot_id.as_ref().is_none_or(|it| *it == current).then(|| drain.host.clone())
 }

@@ -15,6 +15,9 @@ use crate::{
     },
 };
 
+/// `doctor` leaves this clause out of its own output.
+pub(crate) const SEE_DOCTOR: &str = "; `etcd-manager doctor` looks for the cause";
+
 type Rule = fn(&StatusReport, &Situation) -> Option<Remedy>;
 
 /// When a rule applies. Each condition includes the earlier ones.
@@ -37,7 +40,7 @@ const RULES: &[(When, Rule)] = &[
     (When::Always, |it, _| remedy_of(it, &ProblemCode::ClusterReplaced)),
     (When::Always, |it, _| expired_certificate(it)),
     (When::Always, |it, _| it.agents_lack_quorum().then(|| without_control_group(it))),
-    (When::Always, |report, it| drain::end_now(report, it.drain.as_ref()?)),
+    (When::Always, undrain_for_quorum),
     (When::Current, |_, it| it.manual_restore.clone()),
     (When::Idle, last_copy),
     (When::Idle, resume),
@@ -130,6 +133,13 @@ fn replace(node: &str, situation: &Situation) -> AdvisedCommand {
 }
 
 const RECOVER: AdvisedCommand = AdvisedCommand::Recover { lost: Vec::new() };
+
+/// Starting the drained nodes cannot help if too much data is lost.
+fn undrain_for_quorum(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
+    let may_help =
+        situation.quorum_loss.as_ref().is_none_or(|it| it.grounds.depends_on_unreachable);
+    drain::end_now(report, situation.drain.as_ref()?).filter(|_| may_help)
+}
 
 fn last_copy(_: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let node = situation.running_without_data.as_ref().filter(|_| !situation.has_data_on_disk)?;
@@ -253,7 +263,7 @@ fn move_from_lost_host(_: &StatusReport, situation: &Situation) -> Option<Remedy
 fn without_host(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let (node, host) = situation.unreachable.clone()?;
     let text = format!(
-        "bring back {host} and its agent; `etcd-manager doctor` looks for the cause. If it was reinstalled, join it again and run `etcd-manager apply`"
+        "bring back {host} and its agent{SEE_DOCTOR}. If it was reinstalled, join it again and run `etcd-manager apply`"
     );
     if report.quorum.tolerance < 0 || report.rebuilding.is_some() {
         return Some(Remedy::manual(text));

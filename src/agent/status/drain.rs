@@ -42,7 +42,11 @@ pub(super) fn overdue(drain: &Drain, now_ms: u64) -> Option<Problem> {
 
 /// The next step if the quorum needs the drained nodes.
 pub(super) fn end_now(report: &StatusReport, drain: &Drain) -> Option<Remedy> {
-    let is_needed = drain.keeps_nodes_down() && !drain.interrupts && report.quorum.tolerance < 0;
+    let is_needed = drain.keeps_nodes_down() && report.quorum.tolerance < 0;
+    // The operator has accepted this outage, but no `apply` works before the drain ends.
+    if drain.interrupts {
+        return end_later(report, drain).filter(|_| is_needed);
+    }
     let text = format!("the cluster has no quorum without {}. Start its nodes now", drain.holder());
     undrain(report, drain, text).filter(|_| is_needed)
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use control::ControlState;
 use futures::future::join_all;
-use plan::Member;
+use plan::{Fact, Member, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, host_and_port};
 use wire::agentpb::StoreListing;
 
@@ -16,6 +16,7 @@ use crate::{
     config_warnings::outdated,
     group::{connection::Target, refusal::GroupRefusal},
     group_membership::catch_up::{StaleState, catch_up},
+    health::evidence::Evidence,
     hosts::{self, HostAnswer},
     status::{
         AgentReport, HostReport, StatusReport,
@@ -61,9 +62,8 @@ async fn observe(
     spec: Arc<ClusterSpec>,
     stale: Option<StaleState>,
 ) -> ClusterFacts {
-    let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
+    let (answers, mut observation) = poll(cluster, &spec).await;
     let was_removed = was_removed(cluster, state, &spec, &answers);
-    let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unobserved = unmanaged::mark_unknown(&mut observation, state, &answers);
     let (goal, history) = (Goal::Converge(ApplyOptions::default()), host::history(state));
     let (plan, accounts) =
@@ -72,7 +72,7 @@ async fn observe(
         if spec.backup.is_some() { Some(list_backups(cluster, &answers).await) } else { None };
     ClusterFacts {
         stale: if was_removed { Some(StaleState::Removed) } else { stale },
-        hosts: hosts(cluster, state, &answers),
+        hosts: hosts(cluster, state, &spec, &answers),
         clock_warnings: cluster.clock_warnings(),
         open_peer_port: outdated::peer_port_warning(cluster, &spec, &observation),
         bundle: certificate_dirs::bundle(cluster, &spec),
@@ -83,6 +83,27 @@ async fn observe(
         plan,
         accounts,
         backups,
+    }
+}
+
+/// Polls all hosts. A member whose read fails twice is not reported as healthy, although its periodic
+/// check takes longer to notice (R21). One failure may be due to an election.
+async fn poll(cluster: &AgentContext, spec: &ClusterSpec) -> (Vec<HostAnswer>, Observation) {
+    let mut earlier: Option<Vec<String>> = None;
+    loop {
+        let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+        let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
+        let mut doubted = Evidence { answers: &answers, observation: &observation }.unconfirmed();
+        // An unreachable host makes a poll slow, and the cluster is not reported as healthy anyway.
+        if earlier.is_none() && !doubted.is_empty() && answers.iter().all(|it| it.facts.is_ok()) {
+            earlier = Some(doubted);
+            continue;
+        }
+        doubted.retain(|node| earlier.as_ref().is_none_or(|it| it.contains(node)));
+        for node in observation.nodes.iter_mut().filter(|it| doubted.contains(&it.name)) {
+            node.health = Fact::Unknown("its latest read has failed".to_owned());
+        }
+        return (answers, observation);
     }
 }
 
@@ -151,7 +172,12 @@ fn was_removed(
 }
 
 /// The agents of all hosts.
-fn hosts(cluster: &AgentContext, state: &ControlState, answers: &[HostAnswer]) -> Vec<HostReport> {
+fn hosts(
+    cluster: &AgentContext,
+    state: &ControlState,
+    spec: &ClusterSpec,
+    answers: &[HostAnswer],
+) -> Vec<HostReport> {
     if cluster.group.is_none() {
         return Vec::new();
     }
@@ -159,6 +185,7 @@ fn hosts(cluster: &AgentContext, state: &ControlState, answers: &[HostAnswer]) -
     let report = |answer: &HostAnswer| {
         let agent = state.group.of_host(&answer.host);
         let is_voter = agent.is_some_and(|(member, _)| state.group.voters.contains(&member));
+        let mut nodes = spec.nodes.iter().filter(|it| it.host == answer.host);
         HostReport {
             host: answer.host.clone(),
             address: agent.map(|(_, agent)| agent.address.clone()).unwrap_or_default(),
@@ -174,6 +201,8 @@ fn hosts(cluster: &AgentContext, state: &ControlState, answers: &[HostAnswer]) -
             .to_owned(),
             answers: answer.facts.is_ok(),
             answers_client: false,
+            lost: answer.facts.is_err()
+                && nodes.any(|it| state.lost.get(&it.name) == Some(&it.host)),
             reason: answer.facts.as_ref().err().cloned(),
             clock_ahead_ms: cluster
                 .clocks

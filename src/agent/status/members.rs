@@ -198,6 +198,7 @@ mod tests {
             role: "follower".to_owned(),
             answers: true,
             answers_client: false,
+            lost: false,
             reason: None,
             clock_ahead_ms: None,
             certificate: None,

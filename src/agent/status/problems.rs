@@ -82,6 +82,8 @@ impl StatusReport {
 fn joined(first: &Problem, second: &Problem) -> Option<String> {
     let ((owners, text), (owner, other)) =
         (first.text.split_once(": ")?, second.text.split_once(": ")?);
+    let owner =
+        if second.code.is_of_agent() { owner.trim_start_matches(legacy::OF_AGENT) } else { owner };
     let has_owner = matches!(second.subject, Subject::Node(_))
         || second.code == ProblemCode::CertificateWarning
         || second.code.is_of_agent();
@@ -90,7 +92,15 @@ fn joined(first: &Problem, second: &Problem) -> Option<String> {
 }
 
 fn sort(problems: &mut [Problem]) {
-    problems.sort_by_key(|it| Reverse((it.severity, it.is_failure())));
+    // These warnings outlast their cause, and must not hide a new one in a single line.
+    let is_past = |it: &Problem| {
+        matches!(it.code, ProblemCode::PossibleDataLoss | ProblemCode::MemberRestarted)
+    };
+    problems.sort_by_key(|it| {
+        // A diagnosed failure comes before the members that may only suffer from it.
+        let is_diagnosed = it.code != ProblemCode::MemberUnhealthy;
+        Reverse((it.severity, it.is_failure(), is_diagnosed, !is_past(it)))
+    });
 }
 
 /// Adds the problems that follow from the document's fields, and removes the findings that they explain.
@@ -147,6 +157,10 @@ fn of_host(report: &StatusReport, host: &HostReport) -> Problem {
     let there = report.members.iter().filter(|member| host_of(member) == Some(name));
     let nodes = Vec::from_iter(there.map(|it| it.name.as_str())).join(", ");
     let nodes = if nodes.is_empty() { nodes } else { format!(" ({nodes})") };
+    if host.lost {
+        let text = format!("{name}{nodes} was declared lost, and must stay off until it is wiped");
+        return Problem::new(ProblemCode::HostLost, Subject::Host(name.clone()), text);
+    }
     let reason = host.reason.as_deref().unwrap_or("reason unknown");
     let text = if !host.answers_client {
         format!("agent on {name}{nodes} is unreachable: {reason}")
@@ -179,8 +193,10 @@ fn of_member(
     let is_unobserved = member.health == "unknown"
         && report.hosts.iter().any(|it| !it.answers && host_of(member) == Some(&it.host));
     if is_diagnosed || is_unobserved {
+        let is_lost = report.hosts.iter().any(|it| it.lost && host_of(member) == Some(&it.host));
         let is_explained = |code: &ProblemCode| {
             *code == ProblemCode::ChangeWaiting
+                || is_lost && *code == ProblemCode::Drift
                 || member.state == "crash-loop" && *code == ProblemCode::ChangeBlocked
         };
         findings.retain(|it| it.subject != subject || !is_explained(&it.code));
@@ -188,7 +204,17 @@ fn of_member(
     }
     let notes =
         findings.extract_if(.., |it| it.subject == subject && it.severity == Severity::Note);
-    Some(describe(member, &notes.collect::<Vec<_>>()))
+    let notes = Vec::from_iter(notes);
+    let only_waits =
+        notes.iter().all(|it| it.code == ProblemCode::ChangeWaiting) && member.state == "running";
+    if only_waits && member.errors == ["etcdserver: no leader"] {
+        return Some(Problem::of_node(
+            ProblemCode::MemberUnhealthy,
+            &member.name,
+            "it runs, but has no leader",
+        ));
+    }
+    Some(describe(member, &notes))
 }
 
 /// Combines a member's notes, reason and last exit, leaving out the parts that repeat another.

@@ -23,12 +23,12 @@ impl StatusReport {
 
     /// The observation behind [`Self::agents_lack_quorum`], if that is true.
     #[must_use]
-    pub fn control_fault(&self) -> Option<&'static str> {
+    pub fn control_fault(&self) -> Option<String> {
         let unreachable = self.hosts.iter().filter(|host| !host.answers).count();
         let text = if unreachable > 0 && unreachable * 2 >= self.hosts.len() {
-            "this agent cannot reach a majority"
+            format!("the agent on {} cannot reach a majority", self.agent.host)
         } else {
-            "the agents have no quorum"
+            "the agents have no quorum".to_owned()
         };
         self.agents_lack_quorum().then_some(text)
     }
@@ -49,7 +49,7 @@ impl StatusReport {
 
     /// The next step if hosts are cut off, unless other advice comes first.
     pub(crate) fn connection_remedy(&self) -> Option<String> {
-        let answering = self.hosts.iter().filter(|it| it.answers_client);
+        let answering = self.hosts.iter().filter(|it| it.answers_client && !it.lost);
         let hosts: Vec<&str> = answering.map(|it| it.host.as_str()).collect();
         // Advice that treats a host as lost never has a command, because it needs a decision.
         let has_command = self.advice.as_ref().is_some_and(|it| it.command.is_some());

@@ -105,6 +105,7 @@ fn unreachable_host() -> HostReport {
         role: "leader".to_owned(),
         answers: false,
         answers_client: false,
+        lost: false,
         reason: Some("timed out".to_owned()),
         clock_ahead_ms: Some(-1200),
         certificate: member("n1").certificate,
@@ -304,6 +305,7 @@ fn healthy() -> StatusReport {
 /// The document of [`healthy`] after the hosts of n2 and n3 have failed.
 fn two_hosts_down() -> StatusReport {
     let mut report = healthy();
+    report.agent.host.clone_from(&report.hosts[0].host);
     report.notes.push(LEGACY_NO_QUORUM_NOTE.to_owned());
     for (member, host) in report.members.iter_mut().zip(&mut report.hosts).skip(1) {
         let reason = format!("the agent on {} is unreachable: timed out", host.host);
@@ -435,8 +437,9 @@ n1      10.0.34.15  running  leader  healthy  20.0 KiB  3.5.1    1
 n2      10.0.34.16  unknown  -       unknown  -         -        -
 n3      10.0.34.17  unknown  -       unknown  -         -        -
 
-problem: this agent cannot reach a majority, so nothing can be changed. Nodes
-  keep running, and are restarted if they crash [agents-lack-quorum]
+problem: the agent on 10.0.34.15 cannot reach a majority, so nothing can be
+  changed. Nodes keep running, and are restarted if they crash
+  [agents-lack-quorum]
 problem: agent on 10.0.34.16 (n2) is unreachable: timed out [agent-unreachable]
 problem: agent on 10.0.34.17 (n3) is unreachable: timed out [agent-unreachable]
 
@@ -539,7 +542,7 @@ fn no_quorum_is_stated_only_with_evidence_r21() {
     }
     (report.members[1].health, report.hosts[1].answers) = ("unhealthy".to_owned(), true);
     assert_eq!(report.no_quorum_label(), "NO QUORUM");
-    assert_eq!(report.control_fault(), Some("the agents have no quorum"));
+    assert_eq!(report.control_fault().as_deref(), Some("the agents have no quorum"));
 }
 
 #[test]
@@ -547,7 +550,6 @@ fn hosts_that_answer_or_serve_are_not_treated_as_lost_r21() {
     let mut report = two_hosts_down();
     report.record_answering(&[]);
     assert_eq!(report, two_hosts_down());
-    report.agent.host = "10.0.34.15".to_owned();
     report.record_answering(&["10.0.34.16".to_owned()]);
     let text = shown(&report);
     assert!(text.contains("10.0.34.15 is cut off") && !text.contains("--lost"), "{text}");
@@ -558,4 +560,19 @@ fn hosts_that_answer_or_serve_are_not_treated_as_lost_r21() {
     report.quorum.tolerance = 0;
     assert!(shown(&report).contains("may survive"));
     assert!(!reachability::without_control_group(&report).text.contains("--lost"));
+}
+
+#[test]
+fn a_host_that_was_declared_lost_is_not_reconnected_r21() {
+    let mut report = two_hosts_down();
+    report.hosts[1].lost = true;
+    report.record_answering(&["10.0.34.16".to_owned()]);
+    assert!(report.has(&ProblemCode::HostLost) && report.connection_remedy().is_none());
+}
+
+#[test]
+fn a_past_recovery_does_not_hide_a_new_warning() {
+    let codes = [ProblemCode::PossibleDataLoss, ProblemCode::BackupFailed];
+    let report = with_findings(codes.map(|code| Problem::of_cluster(code, "")).into());
+    assert_eq!(report.problems()[0].code, ProblemCode::BackupFailed);
 }

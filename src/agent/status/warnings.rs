@@ -199,9 +199,12 @@ fn flapping(member: &MemberReport) -> Option<Problem> {
     let MemberReport { name, restarts, uptime_s, last_exit, .. } = member;
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
     let last = last_exit.as_ref().filter(|_| *restarts >= RESTARTS_MAX && is_recent)?;
-    let text =
-        format!("{name}{RESTARTED}{restarts} times; last exit: {} ({})", last.text, last.remedy);
-    Some(Problem::new(ProblemCode::MemberRestarted, Subject::Node(name.clone()), text))
+    let exit = if last.cause == "unknown" { "not observed, as after a reboot" } else { &last.text };
+    let text = format!("{name}{RESTARTED}{restarts} times; last exit: {exit}");
+    Some(
+        Problem::new(ProblemCode::MemberRestarted, Subject::Node(name.clone()), text)
+            .advising(&last.remedy),
+    )
 }
 
 fn stalled_tasks(answer: &HostAnswer) -> Option<Problem> {

@@ -342,10 +342,9 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
         return Ok(());
     }
     if !evidence.has_majority {
-        let text = "nothing was changed: the agents have no quorum. Start the agent on each \
-                    host. If hosts are permanently lost, run `etcd-manager recover --lost \
-                    HOST,HOST`. If most agents have lost their state directories, run \
-                    `etcd-manager control recover`";
+        let text = "nothing was changed: the agents have no quorum. Start the agent on each host.\n\
+            If most agents have lost their state directories, run `etcd-manager control recover`.\n\
+            If hosts are permanently lost, run:\n  etcd-manager recover --lost NODE,NODE";
         return Err(Failure::new(NO_QUORUM, text));
     }
     if matches!(evidence.verdict.as_str(), "choose" | "adopt") {

@@ -23,10 +23,12 @@ const COPY_IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Vitals {
-    /// Crashes in the last minute, since the last requested start.
+    /// Crashes in the last minute, with the current settings.
     pub crashes: usize,
     /// The time since this agent first saw the current process serve.
     pub ready_for: Option<Duration>,
+    /// The time since the start of the last successful health check.
+    pub read_age: Duration,
     /// For how long every status request has timed out. Any other error resets this.
     pub silent_for: Duration,
     /// Whether it is defragmenting or receiving a snapshot. Checked only while it is silent.
@@ -81,6 +83,7 @@ pub(super) fn of_nodes(
         let mut vitals = Vitals { crashes: node.recent_crashes(), ..Vitals::default() };
         if let Some(run) = node.phase.running().filter(|run| probe.run == Some(run.run)) {
             vitals.ready_for = probe.ready_at.as_ref().map(Instant::elapsed);
+            vitals.read_age = probe.read_at.map(|at| at.elapsed()).unwrap_or_default();
             vitals.silent_for = probe.silent_for();
             vitals.is_copying = !vitals.silent_for.is_zero() && is_copying(&run.data_dir, now);
         }

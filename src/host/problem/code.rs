@@ -61,6 +61,7 @@ codes! {
     NoRedundancy = "no-redundancy", Warning, Quorum;
     AgentsLackQuorum = "agents-lack-quorum", Critical, Agents;
     AgentUnreachable = "agent-unreachable", Warning, Agents;
+    HostLost = "host-lost", Warning, Agents;
     HostCutOff = "host-cut-off", Warning, Agents;
     MemberUnhealthy = "member-unhealthy", Warning, Members;
     MemberCutOff = "member-cut-off", Warning, Members;

@@ -27,7 +27,7 @@ pub(super) fn evaluate(readings: &[Reading<'_>], host_count: usize) -> Vec<Findi
         return Vec::new();
     }
     if readings.len() < 2 {
-        let remedy = "run `doctor` without --local while at least two agents answer";
+        let remedy = "run `doctor` for all hosts while at least two agents answer";
         return vec![Finding::not_checked(
             Check::Clocks,
             "there is only one clock to compare",

@@ -29,6 +29,7 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
     // A full or read-only disk comes first, because it stops nodes and agents.
     let is_cause = |it: &Finding| (it.check, it.result) == (Check::Disks, CheckStatus::Problem);
     listed.sort_by_key(|finding| std::cmp::Reverse((finding.result, is_cause(finding))));
+    let mut shares_remedy = false;
     while let Some(&first) = listed.first() {
         // Findings that differ only in their check or host are printed together.
         let is_alike = |it: &&Finding| (it.result, &it.text) == (first.result, &first.text);
@@ -38,13 +39,33 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
         let hosts = distinct(alike.iter().map(|it| it.host.clone()).filter(|it| !it.is_empty()));
         let location = if hosts.is_empty() { hosts } else { format!(" on {hosts}") };
         let (label, tone) = shown(first.result);
-        page.gap();
+        if !shares_remedy {
+            page.gap();
+        }
         page.labelled(&format!("{label}:"), tone, &format!("{checks}{location}: {}", first.text));
-        if let Some(remedy) = &first.remedy {
-            page.labelled("  fix:", Tone::Strong, remedy);
+        // Neighbours with the same remedy print it once.
+        shares_remedy =
+            first.remedy.is_some() && listed.first().is_some_and(|it| it.remedy == first.remedy);
+        if let Some(remedy) = first.remedy.as_ref().filter(|_| !shares_remedy) {
+            add_remedy(&mut page, remedy);
         }
     }
     page.finish()
+}
+
+/// Puts a final command on its own line, where it can be copied.
+fn add_remedy(page: &mut Page, remedy: &str) {
+    match remedy.strip_suffix('`').and_then(|it| it.rsplit_once(" `")) {
+        Some((text, command)) if command.starts_with("etcd-manager") => {
+            page.labelled(
+                "  fix:",
+                Tone::Strong,
+                &format!("{}:", text.trim_end_matches([':', ','])),
+            );
+            page.command(command);
+        }
+        _ => page.labelled("  fix:", Tone::Strong, remedy),
+    }
 }
 
 fn shown(result: CheckStatus) -> (&'static str, Tone) {

@@ -62,12 +62,9 @@ fn separate_the_followers(server: Kind) -> Result<()> {
     order.sort_by_key(|host| status["members"][usize::from(*host - 15)]["role"] == "leader");
     let [one, other, leader] = order;
     block(&hosts, one, &format!("ip saddr {}", hosts.host(other)))?;
-    block(&hosts, other, &format!("ip saddr {}", hosts.host(one)))?;
     await_status(&hosts, |it| has(it, "link-down") && it["quorum"]["tolerance"] == 0)?;
     ensure!(!can_drain(&hosts, leader)?);
     unblock(&hosts, one)?;
-    await_status(&hosts, |it| has(it, "link-down") && it["quorum"]["tolerance"] == 1)?;
-    unblock(&hosts, other)?;
     await_status(&hosts, |it| !has(it, "link-down"))?;
     ensure!(can_drain(&hosts, leader)?);
     Ok(())
@@ -110,6 +107,8 @@ fn soak_a_crashing_member_delays_everything_but_its_own_restart() -> Result<()> 
         let output = hosts.run(&["restart", "n1", "--yes", "--timeout", "3s"])?;
         ensure!(output.code != 0 && hosts.node_pid(15)? == pid, "{output:?}");
         hosts.succeed(&["restart", "n3", "--yes"])?;
+        ensure!(!can_drain(&hosts, 15)?, "a restart has erased the crashes");
+        await_status(&hosts, |it| !has(it, "member-crashing"))?;
         ensure!(can_drain(&hosts, 15)?);
     }
     Ok(())
@@ -149,5 +148,16 @@ fn soak_restart_hung_after_is_refused_while_an_agent_is_older() -> Result<()> {
     hosts.set(RESTART_HUNG)?;
     let output = hosts.run(&["apply"])?;
     ensure!(output.code == 5 && output.err.contains(&hosts.host(17)), "{output:?}");
+    Ok(())
+}
+
+#[test]
+fn soak_the_first_check_after_two_members_hang_is_critical() -> Result<()> {
+    let hosts = cluster(Kind::Ours, "")?;
+    for number in [16, 17] {
+        kill(Pid::from_raw(hosts.node_pid(number)?), Signal::SIGSTOP)?;
+    }
+    let output = hosts.run(&["status", "--check"])?;
+    ensure!(output.code == 2, "{output:?}");
     Ok(())
 }

@@ -57,8 +57,7 @@ fn rebuild_and_return(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
     await_codes(hosts, NEW, &[RUNS])?;
     for number in [OLD, NEW] {
         let output = hosts.run_at(number, &["status", "--check"])?;
-        ensure!(output.code == 2, "{output:?}");
-        hosts.node_pid(number)?;
+        ensure!(output.code == 2 && output.out.contains("healthy_voters=1"), "{output:?}");
     }
     Ok(())
 }

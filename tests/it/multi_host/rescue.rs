@@ -187,6 +187,21 @@ fn soak_a_pause_blocks_a_restore_and_its_dry_run_but_a_pending_setting_does_not(
     Ok(())
 }
 
+#[test]
+fn soak_restarting_all_skips_a_node_that_a_restore_left_out() -> Result<()> {
+    let mut hosts = cluster(Kind::Ours, "")?;
+    hosts.succeed(&["backup", "create"])?;
+    hosts.power_off(17)?;
+    wait::until_blocking(SOON, "the agents have a leader", || {
+        hosts.succeed(&["restore", "--dry-run"])
+    })?;
+    hosts.succeed(&["restore", "--yes"])?;
+    let before = [hosts.node_pid(15)?, hosts.node_pid(16)?];
+    hosts.succeed(&["restart", "--all", "--timeout", "60s"])?;
+    ensure!(hosts.node_pid(15)? != before[0] && hosts.node_pid(16)? != before[1]);
+    Ok(())
+}
+
 /// The nodes need a file that is lost together with the disks, so no recovered member can start.
 #[test]
 fn soak_a_recovery_that_cannot_serve_gives_precedence_to_a_corrected_spec() -> Result<()> {

@@ -124,7 +124,7 @@ fn soak_last_host_of_three_continues_after_confirmation() -> Result<()> {
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &own];
     let output = hosts.run(&[&recover[..], &lost].concat())?;
     note(&format!("{}{}", output.out, output.err));
-    ensure!(output.code == 0 && output.out.contains("member move NODE --host HOST"), "{output:?}");
+    ensure!(output.code == 0 && output.out.contains("etcd-manager status"), "{output:?}");
     spare_host_replaces_a_lost_one(&hosts)?;
     an_old_machine_comes_back(&mut hosts)
 }

@@ -37,7 +37,7 @@ impl Verdict {
         let critical = found
             .next_if(|it| it.severity == Severity::Critical && it.code != ProblemCode::QuotaFull);
         let critical = critical.map(|it| match report.control_fault() {
-            Some(fault) if it.code == ProblemCode::AgentsLackQuorum => fault.to_owned(),
+            Some(fault) if it.code == ProblemCode::AgentsLackQuorum => fault,
             _ => it.text,
         });
         let mut problems =

@@ -99,10 +99,12 @@ pub(super) enum Mix {
 }
 
 impl Fault {
-    /// Whether two members certainly exchange no messages. Connections in one direction may suffice.
+    /// Whether two members cannot rely on exchanging messages.
     pub(super) fn separates(self, one: u8, other: u8) -> bool {
         match self {
-            Self::Apart(a, b, _) => [(a, b), (b, a)].contains(&(one, other)),
+            Self::Apart(a, b, _) | Self::OneWay(a, b, _) => {
+                [(a, b), (b, a)].contains(&(one, other))
+            }
             Self::Isolated(host, _) => (one == host) != (other == host),
             _ => false,
         }
