@@ -303,13 +303,7 @@ impl Reconciler {
                 .await);
         };
         if late {
-            let cause =
-                plan.awaited_instability(&goal, &observation).map(|it| format!(", because {it}"));
-            let reason = format!(
-                "timed out before this step: {}{}",
-                first.action,
-                cause.unwrap_or_default()
-            );
+            let reason = run_step::timed_out(&first.action, &plan, &goal, &observation);
             return Ok(self.defer(&goal, StepOutcome::TimedOut(reason)).await);
         }
         // R11: after one failed transfer, the leader is restarted anyway.

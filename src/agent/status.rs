@@ -315,6 +315,7 @@ pub struct AgentReport {
 
 /// The agent of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a JSON document")]
 pub struct HostReport {
     /// The host's name in the spec.
     pub host: String,

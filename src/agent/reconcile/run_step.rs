@@ -118,6 +118,11 @@ pub(crate) fn without_steps(
     StepOutcome::Wait(render::waits(plan))
 }
 
+pub(crate) fn timed_out(next: &Action, plan: &Plan, goal: &Goal, observed: &Observation) -> String {
+    let cause = plan.awaited_instability(goal, observed).map(|it| format!(", because {it}"));
+    format!("timed out before this step: {next}{}", cause.unwrap_or_default())
+}
+
 /// The reason as one line, for the control log. A deferred goal needs none of the indented next steps.
 pub(crate) fn recorded(outcome: GoalOutcome, reason: &str) -> String {
     let is_kept = |line: &&str| outcome != GoalOutcome::Deferred || !line.starts_with(' ');

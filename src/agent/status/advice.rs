@@ -274,7 +274,12 @@ fn without_host(report: &StatusReport, situation: &Situation) -> Option<Remedy> 
 
 /// The advice if a node keeps exiting while a change is unfinished, which is then the likely cause.
 fn for_crash(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
-    let node = &report.members.iter().find(|it| it.restarts > 0 && it.health != "healthy")?.name;
+    let drain = situation.drain.as_ref().filter(|it| it.keeps_nodes_down());
+    let mut members = report
+        .members
+        .iter()
+        .filter(|it| drain.is_none_or(|drain| !drain.nodes.contains(&it.name)));
+    let node = &members.find(|it| it.restarts > 0 && it.health != "healthy")?.name;
     let text = format!(
         "see why {node} exits with `etcd-manager logs {node}`. If the last change of the spec is the cause, correct it and run"
     );

@@ -173,6 +173,12 @@ fn add_problems(page: &mut Page, report: &StatusReport, view: &StatusView) {
         page.labelled(label, tone, &format!("{} [{}]", problem.text, problem.code));
         add_remedy(page, problem);
     }
+    for member in report.members.iter().filter(|_| view.is_wide) {
+        let is_stated = |reason: &&str| problems.iter().any(|it| it.text.contains(reason));
+        if let Some(reason) = member.reason.as_deref().filter(|it| !is_stated(it)) {
+            page.labelled("detail:", Tone::Plain, &format!("{}: {reason}", member.name));
+        }
+    }
     if !notes.is_empty() {
         page.gap();
         page.line("Differences from the spec:");

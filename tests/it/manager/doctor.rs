@@ -125,8 +125,8 @@ fn doctor_and_the_bundle_work_without_a_quorum_and_without_an_agent() -> Result<
     hosts.power_off(17)?;
     let found = wait::until_blocking(SOON, "the loss is seen", || {
         let found = Findings::of(&hosts.run(&DOCTOR)?, 1)?;
-        let cluster =
-            found.expect("cluster", "problem", "", phrases::agent::MAJORITY_UNREACHABLE)?;
+        found.expect("agents", "problem", "", phrases::agent::MAJORITY_UNREACHABLE)?;
+        let cluster = found.expect("cluster", "problem", "", "")?;
         ensure!(cluster["remedy"].to_string().contains("recover --lost n16,n17"), "{cluster}");
         anyhow::Ok(found)
     })?;

@@ -78,7 +78,7 @@ fn a_port_in_use_is_reported_once_with_its_remedy() -> Result<()> {
     for text in [output.err, managed.ended(&["status"], 0)?] {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(text.matches(&format!("port {port}")).count(), 1, "{text}");
-        assert_eq!(text.matches(remedy).count(), 1, "{text}");
+        assert_eq!(text.to_lowercase().matches(remedy).count(), 1, "{text}");
     }
     Ok(())
 }
