@@ -190,12 +190,14 @@ fn soak_a_pause_blocks_a_restore_and_its_dry_run_but_a_pending_setting_does_not(
 #[test]
 fn soak_restarting_all_skips_a_node_that_a_restore_left_out() -> Result<()> {
     let mut hosts = cluster(Kind::Ours, "")?;
+    let revision = put(&hosts, 15, 0..1)?.to_string();
     hosts.succeed(&["backup", "create"])?;
     hosts.power_off(17)?;
-    wait::until_blocking(SOON, "the agents have a leader", || {
-        hosts.succeed(&["restore", "--dry-run"])
+    wait::until_blocking(SOON, "the remaining hosts have their leaders", || {
+        put(&hosts, 15, 0..1)?;
+        hosts.succeed(&["restore", "--revision", &revision, "--dry-run"])
     })?;
-    hosts.succeed(&["restore", "--yes"])?;
+    hosts.succeed(&["restore", "--revision", &revision, "--yes"])?;
     let before = [hosts.node_pid(15)?, hosts.node_pid(16)?];
     hosts.succeed(&["restart", "--all", "--timeout", "60s"])?;
     ensure!(hosts.node_pid(15)? != before[0] && hosts.node_pid(16)? != before[1]);
