@@ -99,8 +99,9 @@ fn expiry_is_a_warning(hosts: &Hosts) -> Result<()> {
     ensure!(left > 364 * 86_400, "{left} seconds");
     issue_expiring(hosts, "patroni")?;
     let status = exits(hosts, "status --wide", 0)?.out;
-    let warning = status.lines().find(|it| it.contains("patroni") && it.contains("19 days"));
-    let advice = warning.and_then(|it| it.split('`').nth(1)?.strip_prefix("etcd-manager "));
+    let mut lines =
+        status.lines().skip_while(|it| !(it.contains("patroni") && it.contains("19 days")));
+    let advice = lines.nth(1).and_then(|it| it.split('`').nth(1)?.strip_prefix("etcd-manager "));
     let advice = advice.with_context(|| status.clone())?;
     await_warnings(hosts, 1)?;
     issue_expiring(hosts, "retired")?;
