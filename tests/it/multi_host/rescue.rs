@@ -197,7 +197,8 @@ fn soak_restarting_all_skips_a_node_that_a_restore_left_out() -> Result<()> {
         put(&hosts, 15, 0..1)?;
         hosts.succeed(&["restore", "--revision", &revision, "--dry-run"])
     })?;
-    hosts.succeed(&["restore", "--revision", &revision, "--yes"])?;
+    let held = hosts.run(&["restore", "--revision", &revision, "--yes"])?;
+    ensure!(held.code == 6, "{held:?}");
     let before = [hosts.node_pid(15)?, hosts.node_pid(16)?];
     hosts.succeed(&["restart", "--all", "--timeout", "60s"])?;
     ensure!(hosts.node_pid(15)? != before[0] && hosts.node_pid(16)? != before[1]);
