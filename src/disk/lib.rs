@@ -139,7 +139,7 @@ pub trait DiskFile: Debug + Send + Sync {
     }
     /// Truncates the file to `bytes`, or extends it with zeroes.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
-    /// Extends the file to `bytes` and allocates the disk space.
+    /// Extends the file to `bytes` and allocates the added space, which reads as zeroes.
     ///
     /// # Errors
     /// After an error, part of the space may be allocated.

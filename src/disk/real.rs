@@ -226,8 +226,13 @@ impl DiskFile for RealFile {
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        let bytes = bytes.try_into().map_err(io::Error::other)?;
-        Ok(posix_fallocate(&self.0, 0, bytes)?)
+        // Without support from the file system, glibc writes to each block of the range.
+        let start = self.len()?;
+        if bytes <= start {
+            return Ok(());
+        }
+        let signed = |count: u64| count.try_into().map_err(io::Error::other);
+        Ok(posix_fallocate(&self.0, signed(start)?, signed(bytes - start)?)?)
     }
 
     fn sync(&self) -> io::Result<()> {

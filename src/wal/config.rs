@@ -8,6 +8,9 @@ use base::{Clock, SystemClock, limits};
 pub struct WalConfig {
     /// A segment is cut once it holds this many bytes.
     pub segment_bytes: u64,
+    /// While the average sync writes this much, space is only allocated, as etcd does. Filling it
+    /// with zeroes spares each sync a commit of the file system's journal, but writes the log twice.
+    pub large_sync_bytes: u64,
     /// False only for `--unsafe-no-fsync`: a power cut may then lose or damage the log.
     pub sync: bool,
     /// Whether a background thread zero-fills the next segment. Otherwise the writer does it
@@ -25,6 +28,7 @@ impl Default for WalConfig {
     fn default() -> Self {
         Self {
             segment_bytes: limits::WAL_SEGMENT_BYTES,
+            large_sync_bytes: 16 << 10,
             sync: true,
             background: true,
             on_sync: None,

@@ -16,7 +16,7 @@ use crate::{
     replay::{Collector, Replay},
     segments::{self, Segments},
     spare::Spare,
-    writer::{Wal, WriteTail},
+    writer::{SyncSize, Wal, WriteTail},
 };
 
 /// An upper bound on the size of the last batch.
@@ -56,6 +56,7 @@ impl Wal {
             state: replay.hard_state,
             last_index,
             encoder: Encoder::new(end.crc),
+            sync_size: SyncSize::default(),
             dead: false,
             disk,
             config,

@@ -29,9 +29,10 @@ fn metadata() -> walpb::Metadata {
     walpb::Metadata { node_id: 0xabc, cluster_id: 0xdef }
 }
 
-/// Deterministic, with segments of that size.
+/// Deterministic, with segments of that size. With an odd size, most syncs count as large.
 fn config(segment_bytes: u64) -> WalConfig {
-    WalConfig { segment_bytes, background: false, ..WalConfig::default() }
+    let large_sync_bytes = if segment_bytes % 2 == 1 { 50 } else { u64::MAX };
+    WalConfig { segment_bytes, large_sync_bytes, background: false, ..WalConfig::default() }
 }
 
 fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {

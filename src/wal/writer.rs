@@ -45,7 +45,25 @@ pub struct Wal {
     pub(crate) tail: WriteTail,
     pub(crate) segments: Segments,
     pub(crate) spare: Spare,
+    pub(crate) sync_size: SyncSize,
     pub(crate) dead: bool,
+}
+
+/// A moving average of the bytes that a sync writes.
+#[derive(Debug, Default)]
+pub(crate) struct SyncSize {
+    average: u64,
+    unsynced: u64,
+}
+
+impl SyncSize {
+    /// Roughly the number of syncs that the average covers.
+    const WINDOW: u64 = 128;
+
+    fn synced(&mut self) {
+        let latest = std::mem::take(&mut self.unsynced);
+        self.average = (self.average * (Self::WINDOW - 1) + latest) / Self::WINDOW;
+    }
 }
 
 /// The file that is appended to.
@@ -92,6 +110,7 @@ impl Wal {
             state: raftpb::HardState::default(),
             last_index: 0,
             encoder: Encoder::new(0),
+            sync_size: SyncSize::default(),
             dead: false,
             disk,
             config,
@@ -209,6 +228,7 @@ impl Wal {
             let took = self.config.clock.now().saturating_duration_since(started);
             on_write(end - self.tail.offset, took);
         }
+        self.sync_size.unsynced += end - self.tail.offset;
         self.tail.offset = end;
         self.tail.dirty = true;
         Ok(())
@@ -220,6 +240,11 @@ impl Wal {
             return Ok(());
         }
         let to = (end + AHEAD_BYTES).min(self.config.segment_bytes).max(end);
+        // If the allocation fails, the write below succeeds or reports the cause.
+        if self.has_large_syncs() && self.tail.file.reserve(to).is_ok() {
+            self.tail.zeroed_to = to;
+            return Ok(());
+        }
         let zeroes = vec![0; usize::try_from(to - end).unwrap_or_default()];
         if !zeroes.is_empty() {
             let written = self.tail.file.write_at(&zeroes, end);
@@ -230,11 +255,15 @@ impl Wal {
         Ok(())
     }
 
+    fn has_large_syncs(&self) -> bool {
+        self.sync_size.average >= self.config.large_sync_bytes
+    }
+
     fn sync_or_cut(&mut self, sync: bool) -> Result<(), WalError> {
         if self.tail.offset >= self.config.segment_bytes {
             return self.cut();
         }
-        if self.tail.offset >= self.config.segment_bytes / 2 {
+        if self.tail.offset >= self.config.segment_bytes / 2 && !self.has_large_syncs() {
             self.spare.start();
         }
         if sync { self.sync() } else { Ok(()) }
@@ -280,6 +309,7 @@ impl Wal {
         let started = self.config.clock.now();
         self.tail.file.sync().map_err(io_error("sync", &self.tail.path))?;
         self.tail.dirty = false;
+        self.sync_size.synced();
         if let Some(on_sync) = &self.config.on_sync {
             on_sync(self.config.clock.now().saturating_duration_since(started));
         }

@@ -121,6 +121,23 @@ fn a_segment_cut_before_zero_filling_is_empty() {
 }
 
 #[test]
+fn the_next_segment_is_zero_filled_only_while_syncs_are_small() {
+    let root = tempfile::tempdir().unwrap();
+    let config = WalConfig { segment_bytes: 16 << 20, background: false, ..WalConfig::default() };
+    let mut wal = Wal::create(Arc::new(RealDisk), root.path(), metadata(), config).unwrap();
+    let mut append = |indices: std::ops::RangeInclusive<u64>, bytes| {
+        for index in indices {
+            wal.append(&[entry(index, 1, &vec![7; bytes])], None, true).unwrap();
+        }
+        root.path().join("filling.tmp").exists()
+    };
+    assert!(!append(1..=100, 100_000));
+    assert!(append(101..=400, 100));
+    drop(wal);
+    assert_eq!(scan(&RealDisk, root.path()).unwrap().last_index, 400);
+}
+
+#[test]
 fn leftovers_of_a_crash_are_used_or_removed() {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
     append(&mut wal, 1..=2);
