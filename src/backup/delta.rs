@@ -7,9 +7,8 @@ use std::{fmt, str::FromStr};
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use wire::{
-    backuppb::{self, Part},
+    backuppb::Part,
     mvccpb::{Event, KeyValue, event::EventType},
 };
 
@@ -154,18 +153,6 @@ impl Delta {
             after: self.after.revision,
             is_encrypted: false,
         }
-    }
-
-    /// Returns the uncompressed file content: the protobuf message followed by its SHA-256.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let head = backuppb::Delta { previous: self.after.puts, parts: Vec::new() };
-        let mut content = head.encode_to_vec();
-        // Appending the parts avoids a copy of every event.
-        prost::encoding::message::encode_repeated(PARTS_FIELD, &self.parts, &mut content);
-        let digest = Sha256::digest(&content);
-        content.extend_from_slice(&digest);
-        content
     }
 }
 

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use wire::backuppb;
 
 use crate::{
-    delta::{AT_MS_MAX, Delta, DeltaId, Position, revision_of, see},
+    delta::{AT_MS_MAX, Delta, DeltaId, PARTS_FIELD, Position, revision_of, see},
     snapshot::damaged,
     store::Store,
 };
@@ -16,6 +16,18 @@ use crate::{
 const DIGEST_BYTES: usize = 32;
 
 impl Delta {
+    /// Returns the uncompressed file content: the protobuf message followed by its SHA-256.
+    #[must_use]
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let head = backuppb::Delta { previous: self.after.puts, parts: Vec::new() };
+        let mut content = head.encode_to_vec();
+        // Appending the parts avoids a copy of every event.
+        prost::encoding::message::encode_repeated(PARTS_FIELD, &self.parts, &mut content);
+        let digest = Sha256::digest(&content);
+        content.extend_from_slice(&digest);
+        content
+    }
+
     /// The part after `revision`; `None` if that is empty.
     #[must_use]
     pub(crate) fn since(mut self, revision: i64) -> Option<Self> {

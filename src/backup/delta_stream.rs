@@ -7,13 +7,14 @@ use std::{
 };
 
 use bucket::StoreError;
+use bytes::Bytes;
 use prost::Message;
-use sha2::{Digest, Sha256};
 use wire::{leasepb::Lease, mvccpb::Event};
 
 use crate::{
     delta::{AT_MS_MAX, DeltaId, Position, revision_of, see},
     keyring::NO_KEY,
+    sha256::Sha256,
     snapshot::damaged,
 };
 
@@ -188,7 +189,7 @@ impl DeltaStream {
 
     fn parse_event(&mut self) -> io::Result<Event> {
         let length = self.body.varint()?;
-        let event = Event::decode(&*self.body.field(length)?)?;
+        let event = Event::decode(Bytes::from(self.body.field(length)?))?;
         let (revision, last) = (revision_of(&event), self.last_revision);
         let follows = revision == last || Some(revision) == last.checked_add(1);
         if !follows || revision == self.id.after {
@@ -199,7 +200,7 @@ impl DeltaStream {
     }
 
     fn verify(&self) -> io::Result<()> {
-        if self.body.hash.clone().finalize()[..] != self.body.buffer[self.body.start..] {
+        if self.body.hash.digest() != self.body.buffer[self.body.start..] {
             return Err(damaged("its checksum does not match"));
         }
         if self.last_revision != self.id.end.revision {
@@ -246,7 +247,7 @@ impl Body {
     }
 
     fn field(&mut self, length: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(usize::try_from(length.min(CHUNK_BYTES)).unwrap_or(0));
         self.take(length.min(FIELD_BYTES_MAX)).read_to_end(&mut bytes)?;
         if bytes.len() as u64 == length { Ok(bytes) } else { Err(ErrorKind::UnexpectedEof.into()) }
     }

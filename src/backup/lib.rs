@@ -40,6 +40,7 @@ mod repair;
 mod replay;
 mod retention;
 mod scratch;
+mod sha256;
 mod snapshot;
 mod storage_version;
 mod store;

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use prost::{
     Message,
-    encoding::{WireType, encode_key, encode_varint},
+    encoding::{WireType, encode_key, encode_varint, message},
 };
 use wire::{
     backuppb::{self, Part},
@@ -47,8 +47,20 @@ impl Delta {
     /// # Errors
     /// The compressor fails.
     pub fn pack(&self, epoch: u64) -> io::Result<PackedDelta> {
-        let encoded = self.encode();
-        let (bytes, content) = (encoded.len() as u64, zstd::encode_all(&*encoded, LEVEL)?.into());
+        let (mut file, mut field) = (FileWriter::new(self.after)?, Vec::new());
+        for Part { at_ms, since_ms, leases, events } in &self.parts {
+            let (at_ms, since_ms, leases) = (*at_ms, *since_ms, leases.clone());
+            let part = Part { at_ms, since_ms, leases, events: Vec::new() };
+            let event_bytes = message::encoded_len_repeated(EVENTS_FIELD, events);
+            file.part(part, event_bytes as u64, |body| {
+                events.iter().try_for_each(|event| {
+                    field.clear();
+                    message::encode(EVENTS_FIELD, event, &mut field);
+                    body.write_all(&field)
+                })
+            })?;
+        }
+        let (bytes, content) = file.finish()?;
         Ok(PackedDelta { id: self.id(epoch), after: self.after, end: self.end(), bytes, content })
     }
 }
@@ -189,7 +201,7 @@ impl Packer {
 
     pub(crate) fn push(&mut self, event: &Event) -> io::Result<()> {
         self.field.clear();
-        prost::encoding::message::encode(EVENTS_FIELD, event, &mut self.field);
+        message::encode(EVENTS_FIELD, event, &mut self.field);
         see(&mut self.end, event);
         self.part_bytes += self.field.len() as u64;
         self.events.write_all(&self.field)
@@ -202,28 +214,52 @@ impl Packer {
         }
     }
 
-    /// Produces the same content as [`Delta::encode`] for the finished parts.
+    /// Builds a delta of the finished parts.
     pub(crate) fn finish(self, epoch: u64) -> io::Result<PackedDelta> {
         let Self { after, end, events, parts, .. } = self;
         let id = name(epoch, after, end, parts.last().map_or(0, |(part, _)| part.at_ms));
         let compressed = events.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
-        let (mut events, mut output) = (Decoder::with_buffer(&*compressed)?, encoder()?);
-        let mut body = Hashed::new(&mut output);
+        let (mut events, mut file) = (Decoder::with_buffer(&*compressed)?, FileWriter::new(after)?);
+        for (part, bytes) in parts {
+            file.part(part, bytes, |to| io::copy(&mut events.by_ref().take(bytes), to).map(drop))?;
+        }
+        let (bytes, content) = file.finish()?;
+        Ok(PackedDelta { id, after, end, bytes, content })
+    }
+}
+
+/// Hashes and compresses the content of a delta in one pass.
+struct FileWriter(Hashed<Encoder<'static, Vec<u8>>>);
+
+impl FileWriter {
+    fn new(after: Position) -> io::Result<Self> {
+        let mut body = Hashed::new(encoder()?);
         let head = backuppb::Delta { previous: after.puts, parts: Vec::new() };
         body.write_all(&head.encode_to_vec())?;
-        for (part, event_bytes) in parts {
-            let mut start = Vec::new();
-            encode_key(PARTS_FIELD, WireType::LengthDelimited, &mut start);
-            encode_varint(part.encoded_len() as u64 + event_bytes, &mut start);
-            start.extend(Part { at_ms: part.at_ms, ..Part::default() }.encode_to_vec());
-            body.write_all(&start)?;
-            io::copy(&mut events.by_ref().take(event_bytes), &mut body)?;
-            body.write_all(&Part { at_ms: 0, ..part }.encode_to_vec())?;
-        }
-        let digest = body.digest();
-        let bytes = body.bytes + digest.len() as u64;
-        output.write_all(&digest)?;
-        Ok(PackedDelta { id, after, end, bytes, content: output.finish()?.into() })
+        Ok(Self(body))
+    }
+
+    /// Appends `part`, which has no events, with the encoded ones that `events` writes.
+    fn part(
+        &mut self,
+        part: Part,
+        event_bytes: u64,
+        events: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut start = Vec::new();
+        encode_key(PARTS_FIELD, WireType::LengthDelimited, &mut start);
+        encode_varint(part.encoded_len() as u64 + event_bytes, &mut start);
+        start.extend(Part { at_ms: part.at_ms, ..Part::default() }.encode_to_vec());
+        self.0.write_all(&start)?;
+        events(&mut self.0)?;
+        self.0.write_all(&Part { at_ms: 0, ..part }.encode_to_vec())
+    }
+
+    /// Returns the uncompressed size and the content.
+    fn finish(mut self) -> io::Result<(u64, Bytes)> {
+        let digest = self.0.digest();
+        self.0.write_all(&digest)?;
+        Ok((self.0.bytes, self.0.inner.finish()?.into()))
     }
 }
 

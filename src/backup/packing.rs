@@ -5,12 +5,13 @@ use std::io::{self, BufReader, Read, Write};
 
 use base::hex;
 use bucket::StoreError;
+use crc32c::Crc32cWriter;
 use disk::DiskFile;
-use sha2::{Digest, Sha256};
 
 use crate::{
     keyring::{Keyring, NO_KEY},
     manifest::{Content, Manifest},
+    sha256::Sha256,
     snapshot::damaged,
 };
 
@@ -30,19 +31,32 @@ pub(crate) fn pack(
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, Sequential::new(from)), &mut encoder)?;
         encoder.finish().map(drop)
     };
-    write_synced(to, |to| keyring.encrypt(to, compress))
+    to.set_len(0)?;
+    let mut written = Hashed::new(Sequential::new(to));
+    keyring.encrypt(&mut written, compress)?;
+    written.inner.file.sync()?;
+    Ok(written.content())
 }
 
-/// Replaces the content of a file and syncs it. Returns the size and checksum of the new content.
+/// Replaces the content of a file and syncs it. Returns the size and CRC-32C of the new content.
 pub(crate) fn write_synced(
     to: Box<dyn DiskFile>,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> io::Result<Content> {
+) -> io::Result<(u64, u32)> {
     to.set_len(0)?;
-    let mut written = Hashed::new(Sequential::new(to));
+    let mut to = Sequential::new(to);
+    let mut written = Crc32cWriter::new(&mut to);
     write(&mut written)?;
-    written.inner.file.sync()?;
-    Ok(written.content())
+    let checksum = written.crc32c();
+    to.file.sync()?;
+    Ok((to.at, checksum))
+}
+
+/// The size and CRC-32C of a file.
+pub(crate) fn read_back(file: Box<dyn DiskFile>) -> io::Result<(u64, u32)> {
+    let mut read = Crc32cWriter::new(io::sink());
+    let mut file = BufReader::with_capacity(CHUNK_BYTES / 8, Sequential::new(file));
+    Ok((io::copy(&mut file, &mut read)?, read.crc32c()))
 }
 
 /// Decodes a stored snapshot and checks it against its manifest. Writes the snapshot to `to`, if
@@ -132,7 +146,7 @@ impl Write for Sequential {
 /// Computes the length and SHA-256 of the bytes that pass through it.
 #[derive(Debug)]
 pub(crate) struct Hashed<T> {
-    inner: T,
+    pub(crate) inner: T,
     pub(crate) bytes: u64,
     hash: Sha256,
 }
@@ -148,7 +162,7 @@ impl<T> Hashed<T> {
     }
 
     pub(crate) fn digest(&self) -> Vec<u8> {
-        self.hash.clone().finalize().to_vec()
+        self.hash.digest()
     }
 
     pub(crate) fn content(&self) -> Content {

@@ -9,11 +9,11 @@ use std::{
 use base::{ErrorChain, Revision, hex};
 use disk::{Disk, DiskFile, Open};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::{
     delta::Position,
     manifest::Content,
+    sha256::Sha256,
     v2_keys::{V2Facts, keys_in},
 };
 
@@ -240,11 +240,11 @@ fn digest(file: &dyn DiskFile) -> io::Result<Content> {
     let mut hash = hash_of(file, body)?;
     let mut end = [0; 32];
     file.read_at(&mut end, body)?;
-    if hash.clone().finalize()[..] != end {
+    if hash.digest() != end {
         return Err(damaged("its checksum does not match"));
     }
-    hash.update(end);
-    Ok(Content { bytes, sha256: hex(&hash.finalize()) })
+    hash.update(&end);
+    Ok(Content { bytes, sha256: hex(&hash.digest()) })
 }
 
 /// The hash of the first bytes of a file.

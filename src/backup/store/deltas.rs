@@ -17,7 +17,7 @@ use crate::{
     id::BackupId,
     keyring::NO_KEY,
     packed_delta::{PackedDelta, Packer},
-    packing::{Hashed, Sequential, write_synced},
+    packing::{read_back, write_synced},
     snapshot::damaged,
 };
 
@@ -175,13 +175,11 @@ impl Store {
         let part = self.dir.join(format!("{PART}{host}-{number}"));
         let write = || -> io::Result<(DeltaId, u64)> {
             let written = write_synced(self.disk.open(&part, Open::Create)?, encrypt)?;
-            let mut read = Hashed::new(Sequential::new(self.disk.open(&part, Open::Read)?));
-            io::copy(&mut read, &mut io::sink())?;
-            if read.content() != written {
+            if read_back(self.disk.open(&part, Open::Read)?)? != written {
                 return Err(damaged(NOT_READ_BACK));
             }
             self.disk.rename(&part, &self.dir.join(id.to_string()))?;
-            Ok((id, written.bytes))
+            Ok((id, written.0))
         };
         write().inspect_err(|_| self.disk.remove_file(&part).unwrap_or_default())
     }
