@@ -36,9 +36,9 @@ pub(crate) struct Accounts {
 }
 
 impl Accounts {
-    pub(crate) fn new(settings: &AuthSettings, auth: &Arc<Auth>) -> Self {
+    pub(crate) fn new(settings: &AuthSettings, auth: &Arc<Auth>, cores: usize) -> Self {
         let (auth, tokens) = (Arc::clone(auth), Tokens::new(settings));
-        Self { auth, tokens, hasher: Hasher::new(), log: AccessLog::default() }
+        Self { auth, tokens, hasher: Hasher::new(cores), log: AccessLog::default() }
     }
 }
 

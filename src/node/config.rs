@@ -5,6 +5,7 @@
 mod client_port;
 mod cluster;
 mod command;
+mod cores;
 mod disposition;
 mod help;
 mod log;
@@ -176,6 +177,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         config.settings.backend.format = Some(format.ok_or_else(invalid)?);
     }
     config.client_port.memory_bytes = client_port::memory_bytes(environment)?;
+    config.settings.cores = cores::count(environment, &mut notes);
     refuse_to_force_a_managed_dir(&config)?;
     notes.extend(disposition::check(&given)?);
     notes.extend(config.tls.notes(&config.listen));
@@ -300,6 +302,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
     }
     let backend = backend_options(given);
     Ok(Settings {
+        cores: 1,
         name: name.to_owned(),
         client_urls: given.urls("advertise-client-urls"),
         peer_urls: given.urls("initial-advertise-peer-urls"),

@@ -95,9 +95,8 @@ impl RunError {
 /// See [`RunError`].
 pub fn run(config: &Config, notes: &[String], signals: &Signals) -> Result<Ended, RunError> {
     announce(config, notes);
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     // Client requests may occupy all client workers, so raft's messages get their own runtime.
-    let clients = runtime("clients", cores.min(CLIENT_WORKERS_MAX))?;
+    let clients = runtime("clients", config.settings.client_workers())?;
     let member = runtime("member", 1)?;
     let ended = member.block_on(async {
         tokio::select! {
@@ -126,6 +125,7 @@ fn announce(config: &Config, notes: &[String]) {
         initial_cluster = %config.cluster,
         initial_cluster_token = config.cluster.token,
         pre_vote = config.election.pre_vote,
+        client_workers = config.settings.client_workers(),
         "starting an etcd-node"
     );
     for note in notes {
@@ -148,9 +148,6 @@ fn warn_of_open_dir(dir: &std::path::Path) {
     }
 }
 
-/// Raft, apply and large reads have their own threads, so more workers would only add context
-/// switches.
-const CLIENT_WORKERS_MAX: usize = 2;
 /// Maximum blocking threads, for hashes, snapshots, defragmentation, large reads and DNS lookups.
 const BLOCKING_MAX: usize = 32;
 

@@ -25,8 +25,7 @@ pub(crate) struct Hasher {
 }
 
 impl Hasher {
-    pub(crate) fn new() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    pub(crate) fn new(cores: usize) -> Self {
         Self {
             in_progress: Semaphore::new(LOGINS_MAX),
             spare: Semaphore::new(SPARE_LOGINS_MAX),
@@ -77,7 +76,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_neither_rejects_nor_delays_another_address() {
-        let hasher = Hasher { running: Turns::new(1), ..Hasher::new() };
+        let hasher = Hasher::new(1);
         let [storm, other] = [1_u8, 2].map(|host| Some(std::net::IpAddr::from([127, 0, 0, host])));
         let running = hasher.running.take(storm, 1).await;
         let mut queued: Vec<_> = (0..LOGINS_MAX).map(|_| hasher.run(storm, || 7).boxed()).collect();

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use port::admission::{Account, Reservation, Turns};
+use port::admission::{Account, Reservation};
 use state::{ApiError, KeepRecord, Kv, RangePage, RecordSize};
 use wire::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
@@ -186,9 +186,4 @@ fn trim_after_burst(memory: &Reservation) {
         IS_TRIM_PENDING.store(false, Ordering::Release);
         drop(tokio::task::spawn_blocking(allocator::trim).await);
     });
-}
-
-/// Allows one large read per core.
-pub(super) fn turns() -> Arc<Turns> {
-    Turns::new(std::thread::available_parallelism().map_or(1, std::num::NonZero::get))
 }

@@ -8,6 +8,7 @@ mod leases;
 mod page;
 mod probes;
 mod process;
+mod series;
 
 use std::{
     collections::BTreeMap,

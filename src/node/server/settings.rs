@@ -113,9 +113,17 @@ pub struct Settings {
     pub lease_requests: usize,
     /// [`base::flags::AWAITS_RESTORE`].
     pub awaits_restore: Option<base::ClusterId>,
+    /// The available cores, or `GOMAXPROCS`.
+    pub cores: usize,
 }
 
 impl Settings {
+    /// The threads that serve clients. Raft, apply and large reads have their own.
+    #[must_use]
+    pub fn client_workers(&self) -> usize {
+        self.cores.min(8)
+    }
+
     /// How long the server waits for its own proposals: 5 s and two election timeouts.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use peer::{
     Connector, SnapshotDirectory, Transport, TransportConfig, fetch::Fetcher, urls::PeerUrlError,
 };
+use port::admission::Turns;
 use state::{Machine, quota::Quota};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use wire::raftpb;
@@ -29,7 +30,7 @@ use super::{
     Metrics, Server, Settings,
     appends::Appends,
     applier::{Applier, Input},
-    apply, auto_compact, backup, compact, corrupt, downgrade, evaluate, first_election,
+    apply, auto_compact, backup, compact, corrupt, downgrade, first_election,
     heartbeats::Heartbeats,
     host::Outlets,
     ids::Ids,
@@ -117,7 +118,8 @@ impl Server {
         let server = Arc::new(Self {
             fetcher: Fetcher::new(connector(&settings)),
             quota: Quota::new(settings.quota_backend_bytes),
-            accounts: Accounts::new(&settings.auth, &machine.auth),
+            accounts: Accounts::new(&settings.auth, &machine.auth, settings.cores),
+            large_reads: Turns::new(settings.cores),
             expiry: Expiry::new(&machine.lessor, settings.lease_checkpoints.made),
             lease_requests: leases::forward::Turns::new(settings.lease_requests),
             settings,
@@ -155,7 +157,6 @@ impl Server {
             defragmenting: watch::Sender::new(0),
             catch_ups: Arc::default(),
             backups: Arc::new(Semaphore::new(backup::BACKUPS_MAX)),
-            large_reads: evaluate::turns(),
             ready: watch::Sender::new(false),
             stop,
             metrics: parts.metrics,

@@ -45,6 +45,7 @@ impl Process {
             .args(arguments)
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
+            .envs(std::env::var_os("GOMAXPROCS").map(|cores| ("GOMAXPROCS", cores)))
             .envs(environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)

@@ -42,6 +42,24 @@ async fn stock_etcd_refuses_an_etcd_node_directory_without_harming_it() -> Resul
 }
 
 #[tokio::test]
+async fn client_workers_follow_the_cores_up_to_eight() -> Result<()> {
+    let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
+    for (cores, workers) in [("1", 1), ("64", 8)] {
+        cluster.nodes[0].stop()?;
+        cluster.nodes[0].start_in(&[("GOMAXPROCS".to_owned(), cores.to_owned())])?;
+        cluster.ready().await?;
+        cluster.nodes[0].api()?.put("cores", cores).await?;
+        let pid = cluster.nodes[0].process.as_ref().context("started")?.pid();
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+        let names = threads.flat_map(|thread| fs::read_to_string(thread.path().join("comm")));
+        let count = names.filter(|name| name == "clients\n").count();
+        // Blocking threads have the same name.
+        ensure!((workers..workers + 3).contains(&count), "{count} threads for {cores} cores");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_second_process_on_one_dir_is_refused_at_once() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let (client, peer) = (Port::take()?, Port::take()?);

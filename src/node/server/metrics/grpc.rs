@@ -1,15 +1,13 @@
 //! Counts of gRPC calls by method and code, under the names of Go's gRPC library.
 
 use std::{
-    collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use base::metrics::{Counter, HistogramReading};
-use parking_lot::Mutex;
 
-use super::page::Page;
+use super::{page::Page, series::Series};
 
 /// Service, method and type of every RPC. All are exported from startup.
 const METHODS: &[(&str, &str, &str)] = &[
@@ -119,7 +117,9 @@ pub(crate) struct GrpcMetrics {
     pub(crate) received_bytes: Counter,
     pub(crate) sent_bytes: Counter,
     /// Request counts by call type and reported client version.
-    clients: Mutex<BTreeMap<(&'static str, String), u64>>,
+    clients: Series<(&'static str, String), Counter, VERSIONS_MAX>,
+    /// The same for the version `unknown`.
+    unknown_clients: Series<(&'static str, String), Counter, 2>,
 }
 
 impl Default for GrpcMetrics {
@@ -128,7 +128,8 @@ impl Default for GrpcMetrics {
             methods: METHODS.iter().map(|_| MethodCounts::default()).collect(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
-            clients: Mutex::default(),
+            clients: Series::default(),
+            unknown_clients: Series::default(),
         }
     }
 }
@@ -155,21 +156,25 @@ impl GrpcMetrics {
     pub(crate) fn client(&self, index: usize, version: Option<&str>) {
         let Some((_, _, kind)) = METHODS.get(index) else { return };
         let kind = if *kind == "unary" { "unary" } else { "stream" };
-        let mut clients = self.clients.lock();
-        let is_full = clients.len() >= VERSIONS_MAX;
-        let usable = version.filter(|version| version.len() <= 16);
-        let key = (kind, usable.unwrap_or("unknown").to_owned());
-        let key =
-            if is_full && !clients.contains_key(&key) { (kind, "unknown".to_owned()) } else { key };
-        *clients.entry(key).or_default() += 1;
+        let usable = version.filter(|version| version.len() <= 16 && *version != "unknown");
+        let new = |version: &str| ((kind, version.to_owned()), Counter::default());
+        let known = usable.and_then(|version| {
+            self.clients.get(|it| it.0 == kind && it.1 == version, || new(version))
+        });
+        let unknown = || self.unknown_clients.get(|it| it.0 == kind, || new("unknown"));
+        if let Some(count) = known.or_else(unknown) {
+            count.add(1);
+        }
     }
 
     pub(super) fn show(&self, page: &mut Page, extensive: bool) {
         page.counter("etcd_network_client_grpc_received_bytes_total", self.received_bytes.get());
         page.counter("etcd_network_client_grpc_sent_bytes_total", self.sent_bytes.get());
-        for ((kind, version), count) in self.clients.lock().iter() {
+        for ((kind, version), count) in
+            [self.clients.sorted(), self.unknown_clients.sorted()].concat()
+        {
             let labels = [("client_api_version", version.as_str()), ("type", *kind)];
-            page.counter_of("etcd_server_client_requests_total", &labels, *count);
+            page.counter_of("etcd_server_client_requests_total", &labels, count.get());
         }
         for ((service, method, kind), counts) in METHODS.iter().zip(&self.methods) {
             let labels =
@@ -234,8 +239,9 @@ mod tests {
             metrics.client(put, Some(&format!("3.{number}")));
         }
         metrics.client(put, Some("3.5.0-and-much-more-than-that"));
-        assert!(metrics.clients.lock().len() <= VERSIONS_MAX + 1);
-        assert_eq!(metrics.clients.lock().values().sum::<u64>(), 1001);
+        let series = [metrics.clients.sorted(), metrics.unknown_clients.sorted()].concat();
+        assert_eq!(series.len(), VERSIONS_MAX + 1);
+        assert_eq!(series.iter().map(|(_, count)| count.get()).sum::<u64>(), 1001);
     }
 
     #[test]

@@ -1,11 +1,10 @@
 //! The histograms that etcd 3.6 and 3.7 added: durations of requests, ranges and watch responses.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use base::metrics::Histogram;
-use parking_lot::Mutex;
 
-use super::page::Page;
+use super::{page::Page, series::Series};
 
 /// Buckets from 1 ms to 8.192 s.
 type Coarse = Histogram<14>;
@@ -16,8 +15,8 @@ fn coarse() -> Coarse {
 
 #[derive(Debug)]
 pub(crate) struct Latencies {
-    /// By type and success.
-    requests: Mutex<BTreeMap<(&'static str, bool), Coarse>>,
+    /// By type and success. There are fewer than 64 types.
+    requests: Series<(&'static str, bool), Coarse, 128>,
     /// Failed and successful ranges, in buckets from 100 us to 52 s.
     ranges: [Histogram<20>; 2],
     watch_events: Coarse,
@@ -29,7 +28,7 @@ pub(crate) struct Latencies {
 impl Default for Latencies {
     fn default() -> Self {
         Self {
-            requests: Mutex::default(),
+            requests: Series::default(),
             ranges: std::array::from_fn(|_| Histogram::new(Duration::from_micros(100))),
             watch_events: coarse(),
             watch_per_event: coarse(),
@@ -42,7 +41,10 @@ impl Default for Latencies {
 impl Latencies {
     /// Records a request, including its wait for consensus.
     pub(crate) fn request(&self, kind: &'static str, success: bool, took: Duration) {
-        self.requests.lock().entry((kind, success)).or_insert_with(coarse).observe(took);
+        let labels = (kind, success);
+        if let Some(histogram) = self.requests.get(|it| *it == labels, || (labels, coarse())) {
+            histogram.observe(took);
+        }
     }
 
     /// Records the evaluation of a range.
@@ -67,7 +69,7 @@ impl Latencies {
     }
 
     pub(super) fn show(&self, page: &mut Page) {
-        for ((kind, success), histogram) in self.requests.lock().iter() {
+        for ((kind, success), histogram) in self.requests.sorted() {
             let labels = [("success", if *success { "true" } else { "false" }), ("type", *kind)];
             page.histogram_of("etcd_server_request_duration_seconds", &labels, &histogram.read());
         }
