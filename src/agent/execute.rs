@@ -165,7 +165,8 @@ impl Step<'_> {
         };
         if let Some(why) = abandoned {
             // Cancel the task, so that it cannot run after the leader has stopped waiting.
-            let text = format!("cancelled: the agent on {host} {why}");
+            let location = if host.is_empty() { String::new() } else { format!(" on {host}") };
+            let text = format!("cancelled: the agent{location} {why}");
             let node = name.to_owned();
             self.commit(Entry::TaskDone { node, id, done: false, text, untouched: false }).await?;
         }
