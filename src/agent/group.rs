@@ -5,6 +5,7 @@ pub(crate) mod blockage;
 pub(crate) mod clocks;
 pub(crate) mod clone_state;
 pub mod connection;
+pub(crate) mod heartbeats;
 pub(crate) mod joining;
 pub(crate) mod peers;
 pub(crate) mod readdressing;
@@ -166,6 +167,11 @@ impl AgentGroup {
     /// Whether the other agents reject this one as a non-member.
     pub(crate) fn is_turned_away(&self) -> bool {
         self.raft_transport.is_turned_away()
+    }
+
+    /// As [`RaftTransport::session`].
+    pub(crate) fn session(&self, member: u64) -> Option<u64> {
+        self.raft_transport.session(member)
     }
 
     /// Stops sending raft messages, permanently.

@@ -9,7 +9,7 @@ use futures::{StreamExt as _, stream::BoxStream};
 use host::{HostFacts, ObservationTarget};
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 use wire::{
     agentpb::{
         BackupChunk, BackupRequest, BeginRequest, BeginResponse, EnlistRequest, EnlistResponse,
@@ -23,7 +23,7 @@ use wire::{
 use crate::{
     backups,
     cluster::AgentContext,
-    group::{AgentGroup, JoinError, peers::INVITING_CLUSTER, refusal::GroupRefusal},
+    group::{AgentGroup, JoinError, heartbeats, peers::INVITING_CLUSTER, refusal::GroupRefusal},
     group_membership::{
         authorize::{self, Caller, Membership},
         form_group::{Purpose, handshake},
@@ -138,7 +138,9 @@ impl Peers for PeerService {
             }
             self.cluster.control.step(message);
         }
-        Ok(Response::new(PostResponse {}))
+        let mut response = Response::new(PostResponse {});
+        response.metadata_mut().insert(heartbeats::OFFER, MetadataValue::from_static("1"));
+        Ok(response)
     }
 
     /// Reports this host's facts, after applying everything that the caller has applied. A

@@ -16,6 +16,7 @@ use wire::agentpb::{
 
 use crate::group::{
     connection::{self, AddressError, Dialer, MESSAGE_BYTES_MAX, Target},
+    heartbeats::{self, HeartbeatStream},
     refusal::GroupRefusal,
 };
 
@@ -237,12 +238,20 @@ impl Peers {
         refusal(answer.refused)
     }
 
+    /// Delivers Raft messages. Returns whether the agent offers a heartbeat stream.
     pub(crate) async fn post(
         &self,
         target: Target<'_>,
         request: PostRequest,
-    ) -> Result<(), PeerError> {
-        bounded(POST_MAX, self.client(target)?.post(request)).await.map(drop)
+    ) -> Result<bool, PeerError> {
+        let mut client = self.client(target)?;
+        let answer = tokio::time::timeout(POST_MAX, client.post(request)).await;
+        let answer = answer.map_err(|_elapsed| PeerError::Timeout(POST_MAX))??;
+        Ok(answer.metadata().contains_key(heartbeats::OFFER))
+    }
+
+    pub(crate) fn heartbeats(&self, target: Target<'_>) -> Result<HeartbeatStream, PeerError> {
+        self.channel(target).map(HeartbeatStream::open)
     }
 
     /// Notifies the leader agent that the client has interrupted a goal.

@@ -36,6 +36,7 @@ use wire::{
 
 use crate::group::{
     connection::Target,
+    heartbeats::{self, HeartbeatStream},
     peers::{PeerError, Peers},
     refusal::GroupRefusal,
 };
@@ -47,6 +48,15 @@ const BATCH_MAX: usize = 64;
 /// The gRPC path that carries Raft messages.
 const RAFT_MESSAGES: &str = "/agentpb.Peers/Post";
 
+/// The latest heartbeat stream to one agent.
+#[derive(Debug)]
+struct Session {
+    /// Counts the streams to that agent.
+    number: u64,
+    contact: Contact,
+    stream: HeartbeatStream,
+}
+
 /// Sends Raft messages to the other agents.
 #[derive(Debug)]
 pub(crate) struct RaftTransport {
@@ -56,6 +66,7 @@ pub(crate) struct RaftTransport {
     control: OnceLock<Control>,
     contacts: Arc<Mutex<BTreeMap<u64, Contact>>>,
     queues: Mutex<BTreeMap<u64, mpsc::Sender<Message>>>,
+    sessions: Arc<Mutex<BTreeMap<u64, Session>>>,
     /// Whether the latest response from any agent rejected this one as a non-member.
     turned_away: Arc<AtomicBool>,
     /// Set on a cloned machine, which must not send messages under the original's identity.
@@ -71,6 +82,7 @@ impl RaftTransport {
             control: OnceLock::new(),
             contacts: Arc::default(),
             queues: Mutex::default(),
+            sessions: Arc::default(),
             turned_away: Arc::default(),
             is_muted: AtomicBool::new(false),
         }
@@ -95,6 +107,12 @@ impl RaftTransport {
         self.turned_away.load(Ordering::Relaxed)
     }
 
+    /// Identifies the open heartbeat stream to a member. A stream ends with the member's process,
+    /// and when that process refuses a heartbeat.
+    pub(crate) fn session(&self, member: u64) -> Option<u64> {
+        self.sessions.lock().get(&member).filter(|it| it.stream.is_open()).map(|it| it.number)
+    }
+
     /// Drops all further messages.
     pub(crate) fn mute(&self) {
         self.is_muted.store(true, Ordering::Relaxed);
@@ -110,6 +128,7 @@ impl RaftTransport {
                 peers: self.peers.clone(),
                 control: control.clone(),
                 contacts: self.contacts.clone(),
+                sessions: self.sessions.clone(),
                 turned_away: self.turned_away.clone(),
             };
             self.runtime.spawn(sender.run(inbox));
@@ -134,6 +153,7 @@ struct PeerSender {
     peers: Arc<Peers>,
     control: Control,
     contacts: Arc<Mutex<BTreeMap<u64, Contact>>>,
+    sessions: Arc<Mutex<BTreeMap<u64, Session>>>,
     turned_away: Arc<AtomicBool>,
 }
 
@@ -177,8 +197,35 @@ impl PeerSender {
         let contact = contact.ok_or(PeerError::NoAddress)?;
         let (_, group) = self.control.membership().ok_or(PeerError::NoGroup)?;
         let messages = batch.iter().map(|message| message.encode_to_vec().into()).collect();
-        self.peers.post(Target::of(&contact), PostRequest { group, messages }).await
+        let request = PostRequest { group, messages };
+        // Only a response shows that a rejection is over.
+        let may_stream =
+            batch.iter().all(is_heartbeat) && !self.turned_away.load(Ordering::Relaxed);
+        if may_stream && self.stream(&contact, &request) {
+            return Ok(());
+        }
+        let is_offered = self.peers.post(Target::of(&contact), request).await?;
+        if may_stream && is_offered {
+            let stream = self.peers.heartbeats(Target::of(&contact))?;
+            let mut sessions = self.sessions.lock();
+            let number = sessions.get(&self.to).map_or(0, |last| last.number + 1);
+            sessions.insert(self.to, Session { number, contact, stream });
+        }
+        Ok(())
     }
+
+    /// Returns whether an open stream to this address took the request.
+    fn stream(&self, contact: &Contact, request: &PostRequest) -> bool {
+        let sessions = self.sessions.lock();
+        sessions
+            .get(&self.to)
+            .is_some_and(|it| it.contact == *contact && it.stream.send(request.clone()))
+    }
+}
+
+/// Raft repeats these messages anyway, so they need no delivery report.
+fn is_heartbeat(message: &Message) -> bool {
+    matches!(message.r#type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp)
 }
 
 /// Middleware that handles Raft messages on the connection's thread and moves every other call to
@@ -208,7 +255,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if request.uri().path() == RAFT_MESSAGES {
+        if matches!(request.uri().path(), RAFT_MESSAGES | heartbeats::PATH) {
             return Box::pin(self.inner.call(request));
         }
         let refusal = || Ok(Status::unavailable(super::blockage::BLOCKED).into_http());
@@ -277,8 +324,10 @@ mod tests {
             });
             async move { requested.await.unwrap() }
         };
-        let (answered_on, transport_thread) = ask(RAFT_MESSAGES).await;
-        assert_eq!(answered_on, transport_thread);
+        for path in [RAFT_MESSAGES, heartbeats::PATH] {
+            let (answered_on, transport_thread) = ask(path).await;
+            assert_eq!(answered_on, transport_thread);
+        }
         for path in ["/agentpb.Peers/Look", "/agentpb.Agent/Apply", "/else"] {
             assert_eq!(ask(path).await.0, thread::current().id(), "{path}");
         }

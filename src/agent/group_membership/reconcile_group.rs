@@ -57,6 +57,9 @@ pub(crate) struct GroupMembership {
     inspected: Option<Instant>,
     /// The other founders that know that the group is formed.
     informed: BTreeSet<u64>,
+    /// By voter, the heartbeat session and the applied index at which a greeting found nothing to
+    /// change. Another greeting would find the same.
+    confirmed: BTreeMap<u64, (u64, u64)>,
 }
 
 impl Periodic for GroupMembership {
@@ -72,7 +75,7 @@ impl Periodic for GroupMembership {
             && group.readdressing.uncommitted(&cluster.control.state()).is_none()
             && let Ok(Some(spec)) = cluster.spec()
         {
-            keep_group(cluster, group, &spec, &mut self.unreachable, &mut suspects).await;
+            keep_group(cluster, group, &spec, self, &mut suspects).await;
             if self.inspected.get_or_insert_with(Instant::now).elapsed() > RETURN_INTERVAL {
                 self.inspected = Some(Instant::now());
                 find_returned(cluster, group, &spec).await;
@@ -173,7 +176,7 @@ async fn keep_group(
     cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
-    unreachable: &mut BTreeMap<String, Instant>,
+    GroupMembership { unreachable, confirmed, .. }: &mut GroupMembership,
     suspects: &mut BTreeMap<String, String>,
 ) {
     let state = cluster.control.state();
@@ -182,7 +185,10 @@ async fn keep_group(
     for host in &desired {
         let Some(address) = desired_address(host, group, spec) else { continue };
         let known = state.group.of_host(host);
-        if known.is_some_and(|(member, _)| member == own) {
+        let session = known.and_then(|(member, _)| group.session(member)).zip(Some(state.applied));
+        let is_confirmed =
+            |member: u64| session.is_some_and(|it| confirmed.get(&member) == Some(&it));
+        if known.is_some_and(|(member, _)| member == own || is_confirmed(member)) {
             continue;
         }
         let target = Target { host, address: &address };
@@ -227,7 +233,9 @@ async fn keep_group(
                 if handshake.membership() != AgentMembership::Seated {
                     return enlist(cluster, group, target, number, member).await;
                 }
-                if !state.group.voters.contains(&member) && is_caught_up(cluster, &state, member) {
+                if state.group.voters.contains(&member) {
+                    confirmed.extend(session.map(|it| (member, it)));
+                } else if is_caught_up(cluster, &state, member) {
                     let contact = Contact { member, host: agent.host.clone(), address };
                     return cluster.control.propose_change(addition(&contact, true));
                 }
