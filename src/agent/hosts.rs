@@ -64,13 +64,18 @@ pub(crate) async fn observe_here(
 ) -> HostFacts {
     let mut facts = observe_host(&cluster.host, spec, target).await;
     cluster.links.lock().exchange(&mut facts);
-    if let Some(group) = &cluster.group {
+    let is_full = target != ObservationTarget::Routine;
+    if is_full && let Some(group) = &cluster.group {
         let own = group.superseded.note().into_iter().chain(config_warnings::group_warnings(group));
         facts.warnings.splice(0..0, own);
         facts.certificate = config_warnings::certificate(group, cluster.host.settings.clock.wall());
     }
-    facts.issuer_warning = outdated::issuer_warning(cluster, spec);
-    if !spec.accounts.is_empty() || !cluster.control.state().accounts.declared.is_empty() {
+    if is_full {
+        facts.issuer_warning = outdated::issuer_warning(cluster, spec);
+    }
+    if is_full
+        && !(spec.accounts.is_empty() && cluster.control.state().accounts.declared.is_empty())
+    {
         // A draft can name any file, so a read-only caller learns only about those that are applied.
         let is_reader = target == ObservationTarget::Draft { asks_programs: false };
         let applied = cluster.spec().ok().flatten();
@@ -102,11 +107,17 @@ pub(crate) async fn observe_here(
     facts
 }
 
-/// Like [`ask_all_hosts`] for the committed spec, but periodic tasks that wake together share one
+/// Merges the answers of a [`routine_poll`].
+pub(crate) async fn observe_routinely(cluster: &AgentContext, spec: &ClusterSpec) -> Observation {
+    merge_answers(&routine_poll(cluster, spec).await, &cluster.host.settings.manager, spec)
+}
+
+/// Polls all hosts for [`ObservationTarget::Routine`]. Periodic tasks that wake together share one
 /// poll. A caller that must see the effect of its own action cannot use this.
 pub(crate) async fn routine_poll(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<HostAnswer> {
     let inputs = (cluster.control.state().applied, *cluster.host.changes.borrow());
-    cluster.routine_poll.run(inputs, Box::pin(ask_all_hosts(cluster, spec, None))).await
+    let poll = Box::pin(ask_all_for(cluster, spec, None, ObservationTarget::Routine));
+    cluster.routine_poll.run(inputs, poll).await
 }
 
 /// Polls the agents on all hosts concurrently, each with a timeout.
@@ -115,13 +126,23 @@ pub(crate) async fn ask_all_hosts(
     spec: &ClusterSpec,
     draft: Option<Draft<'_>>,
 ) -> Vec<HostAnswer> {
+    ask_all_for(cluster, spec, draft, ObservationTarget::Desired).await
+}
+
+/// `scope` applies if there is no draft.
+async fn ask_all_for(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    draft: Option<Draft<'_>>,
+    scope: ObservationTarget,
+) -> Vec<HostAnswer> {
     let own = cluster.host.name().unwrap_or_default();
     let target = |host: String| async move {
         let facts = if host == own {
             let target = |Draft { asks_programs, .. }| ObservationTarget::Draft { asks_programs };
-            Ok(observe_here(cluster, spec, draft.map_or(ObservationTarget::Desired, target)).await)
+            Ok(observe_here(cluster, spec, draft.map_or(scope, target)).await)
         } else {
-            cluster.ask_host(&host, spec, draft).await.map_err(|error| error.to_string())
+            cluster.ask_host_for(&host, spec, draft, scope).await.map_err(|error| error.to_string())
         };
         let recorded = cluster.control.state().nodes.keys().cloned().collect::<Vec<_>>();
         let nodes = spec.nodes.iter().map(|node| node.name.clone()).chain(recorded);
@@ -338,12 +359,22 @@ impl AgentContext {
         spec: &ClusterSpec,
         draft: Option<Draft<'_>>,
     ) -> Result<HostFacts, PeerError> {
+        self.ask_host_for(host, spec, draft, ObservationTarget::Desired).await
+    }
+
+    async fn ask_host_for(
+        &self,
+        host: &str,
+        spec: &ClusterSpec,
+        draft: Option<Draft<'_>>,
+        scope: ObservationTarget,
+    ) -> Result<HostFacts, PeerError> {
         let state = self.control.state();
         let group = self.control.membership().map_or(0, |(_, group)| group);
         // A removed agent receives no log until the draft that adds it again is committed.
         let is_outside = draft.is_some() && state.group.of_host(host).is_none();
         let min_index = self.leader_term().filter(|_| !is_outside).map_or(0, |_| state.applied);
-        let answer = self.ask(host, spec, draft, group, min_index).await;
+        let answer = self.ask(host, spec, draft, scope, group, min_index).await;
         if !answer.as_ref().is_err_and(|error| error.is(GroupRefusal::NoGroup)) {
             return answer;
         }
@@ -351,10 +382,10 @@ impl AgentContext {
         let committed =
             state.spec.as_ref().map(|spec| Draft { text: &spec.text, asks_programs: true });
         let draft = draft.or(committed);
-        let answer = self.ask(host, spec, draft, 0, 0).await;
+        let answer = self.ask(host, spec, draft, scope, 0, 0).await;
         // The agent may have joined since the first call.
         if answer.as_ref().is_err_and(|error| error.is(GroupRefusal::OtherGroup)) {
-            return self.ask(host, spec, draft, group, 0).await;
+            return self.ask(host, spec, draft, scope, group, 0).await;
         }
         answer.map(|mut facts| {
             // This agent does not know about processes that its predecessor on the host started.
@@ -376,6 +407,7 @@ impl AgentContext {
         host: &str,
         spec: &ClusterSpec,
         draft: Option<Draft<'_>>,
+        scope: ObservationTarget,
         group: u64,
         min_index: u64,
     ) -> Result<HostFacts, PeerError> {
@@ -386,7 +418,8 @@ impl AgentContext {
             min_index,
             text: draft.map(|draft| draft.text.to_owned()).unwrap_or_default(),
             source: spec.source.to_string_lossy().into_owned(),
-            dry_run: draft.is_some_and(|draft| !draft.asks_programs),
+            // Without a draft, `dry_run` asks for the routine facts. Older agents send all facts.
+            dry_run: draft.map_or(scope == ObservationTarget::Routine, |it| !it.asks_programs),
         };
         let clock = &*self.host.settings.clock;
         let (requested, requested_at) = (clock.now(), clock.wall());

@@ -16,6 +16,7 @@ mod compat;
 mod credentials;
 mod discovery;
 mod error;
+mod fact_cache;
 mod host;
 mod member_client;
 mod membership;
@@ -46,6 +47,7 @@ pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
+pub use fact_cache::FactCache;
 pub use host::{Host, HostSettings, ImageChunks, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, local_client, member_clients, membership_client};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
@@ -57,8 +59,9 @@ pub use observe::report::{
     ComparisonReport, HostFacts, KitReport, LastExit, MemberReport, UploadReport, describe_health,
     reports_full_quota, serde_name, unknown_member,
 };
+pub use observe::scope::ObservationTarget;
 pub use observe::vitals::{Link, LinkState, Vitals};
-pub use observe::{ObservationTarget, observe_host, observe_left_behind};
+pub use observe::{observe_host, observe_left_behind};
 pub use probe::Probe;
 pub use probe::alarms::status_has_alarms;
 pub use probe::measures::{

@@ -10,6 +10,7 @@ pub(crate) mod node;
 mod paths;
 mod peer_tls;
 pub(crate) mod report;
+pub(crate) mod scope;
 pub(crate) mod v2_data;
 pub(crate) mod vitals;
 
@@ -29,8 +30,9 @@ use crate::{
     observe::{
         member_list::members,
         node::{health_fact, of_this_process, process_fact, status_fact, without_impostor},
-        paths::{cannot_listen, node_paths, storage, target},
+        paths::{cannot_listen, free_space, node_paths, storage, target},
         report::HostFacts,
+        scope::ObservationTarget,
     },
     probe::{self, Probe, programs::Programs},
     storage::{
@@ -64,6 +66,8 @@ struct Sources<'a> {
     inspected: BTreeMap<String, Fact<DataDir>>,
     /// The wall clock, for certificates.
     now: SystemTime,
+    /// Whether the target is [`ObservationTarget::Routine`].
+    is_routine: bool,
 }
 
 impl Sources<'_> {
@@ -78,29 +82,6 @@ impl Sources<'_> {
     }
 }
 
-/// The spec that an observation is made for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ObservationTarget {
-    /// The committed spec.
-    Desired,
-    /// An uncommitted spec. Nothing is created or started for it.
-    Draft {
-        /// Whether its binaries may be run with `--version`. Requires the right to apply it.
-        asks_programs: bool,
-    },
-}
-
-impl ObservationTarget {
-    /// Whether this is a draft from a caller who may apply it.
-    fn is_full_draft(self) -> bool {
-        matches!(self, Self::Draft { asks_programs: true })
-    }
-
-    fn asks_programs(self) -> bool {
-        matches!(self, Self::Desired | Self::Draft { asks_programs: true })
-    }
-}
-
 /// Observes all nodes of this host.
 pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTarget) -> HostFacts {
     #[cfg(feature = "simulation")]
@@ -108,7 +89,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTa
         return machine.observe().await;
     }
     let mut facts = observe_nodes(host, spec, target).await;
-    if let Some(members) = facts.members.known().filter(|_| target == ObservationTarget::Desired) {
+    if let Some(members) = facts.members.known().filter(|_| !target.is_draft()) {
         Box::pin(peer_tls::check(&mut facts.nodes, members, spec)).await;
     }
     if spec.update.skip_patch_check && facts.members.known().is_some() {
@@ -126,7 +107,7 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
         let paths = node_paths(&*host.settings.disk, name, Some(process), spec, &state)?;
         // An inspection spawns a process, so never run one on a path from a draft.
         let is_desired = || Some(&paths) == committed_paths(host, name, process).as_ref();
-        if target != ObservationTarget::Desired && !is_desired() {
+        if target.is_draft() && !is_desired() {
             return None;
         }
         Some((name.clone(), host.inspections.of(name, process, paths)?))
@@ -151,14 +132,17 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
             .filter(|_| may_read)
             .and_then(|auth| committed_spec::credential(auth, host.desired.rules()).fault()),
         now: host.settings.clock.wall(),
+        is_routine: target == ObservationTarget::Routine,
     };
     let mut facts = facts_from(&sources, spec).await;
     check_mounts(&host.settings, &sources, spec, &mut facts.nodes);
-    facts.warnings = damaged_key_spaces(&sources, spec);
+    if !sources.is_routine {
+        facts.warnings = damaged_key_spaces(&sources, spec);
+    }
     facts.warnings.extend(host.stock_warnings.lock().clone());
     facts.identities = crate::discovery::orphans::identities(host, spec, target.is_full_draft());
     let allow = host.desired.rules().map(|(allow, _)| allow);
-    if target != ObservationTarget::Desired {
+    if target.is_draft() {
         hide(&mut facts, spec, allow);
         if host.spec().ok().flatten().is_none_or(|desired| desired.auth != spec.auth) {
             probe::forget_rights(&mut facts.nodes);
@@ -173,7 +157,7 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     }
     host.programs.add(&host.settings.manager, &mut facts.nodes, spec, allow, asks).await;
     // Only when needed: with authentication on, each request adds a line to the member's log.
-    let is_draft = target != ObservationTarget::Desired && asks;
+    let is_draft = target.is_draft() && asks;
     if is_draft || *host.hot.borrow() && facts.nodes.iter().any(is_upgrade) {
         probe::ask_for_auth(&mut facts.nodes, spec).await;
     }
@@ -185,8 +169,9 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, paths_of)
         .await;
     let is_leaving = |name: &str| sources.is_leaving(name, spec);
-    facts.reports = report::reports_of(&sources.nodes, &facts.nodes, is_leaving, sources.now);
-    if target == ObservationTarget::Desired && state.lineage().is_none() {
+    facts.reports =
+        report::reports_of(&sources.nodes, &facts.nodes, is_leaving, target, sources.now);
+    if !target.is_draft() && state.lineage().is_none() {
         report::note_unmanaged(&mut facts, spec);
     }
     facts
@@ -224,6 +209,7 @@ pub async fn observe_left_behind(
         bad_password: credential.as_ref().and_then(|it| it.fault()),
         credential,
         now: clock.wall(),
+        is_routine: false,
     };
     let mut facts = facts_from(&sources, spec).await;
     check_mounts(settings, &sources, spec, &mut facts.nodes);
@@ -251,7 +237,7 @@ fn check_mounts(
         {
             observed.data_dir = fact;
         } else if let Some(paths) = sources.paths_of(&observed.name, spec)
-            && let Err(error) = mounts::record(settings, observed, paths)
+            && let Err(error) = mounts::record(settings, observed, paths, sources.is_routine)
         {
             tracing::debug!("cannot store the mount points of {}: {error}", observed.name);
         }
@@ -300,6 +286,11 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         let paths = node_paths(sources.disk, name, Some(process), spec, sources.state);
         let data_dir = supervised_dir_fact(sources.disk, paths.clone(), process, probe);
         let answering = divergence::health_of_answering(name, probe, sources.state);
+        let is_brief = sources.is_routine
+            && process.phase.running().is_some()
+            && probe.read == Fact::Known(Ok(()));
+        let checked = spec.node(name).filter(|_| !is_brief);
+        let storage_of = if is_brief { free_space } else { storage };
         let observation = NodeObservation {
             name: name.clone(),
             process: match sources.busy.get(name) {
@@ -314,11 +305,9 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
             },
             compatibility: Some(compatibility::facts(sources.disk, paths.as_ref(), Some(probe))),
             target: target(sources.disk, spec.node(name), paths.as_ref()),
-            storage: storage(sources.disk, spec.node(name), paths.as_ref()),
-            cannot_listen: spec.node(name).and_then(cannot_listen),
-            bad_certificates: spec
-                .node(name)
-                .and_then(|node| bad_certificates(spec, node, sources.now)),
+            storage: storage_of(sources.disk, spec.node(name), paths.as_ref()),
+            cannot_listen: checked.and_then(cannot_listen),
+            bad_certificates: checked.and_then(|node| bad_certificates(spec, node, sources.now)),
             data_dir: evaluated(sources, name, data_dir),
             missing_rights: probe.rights.fact(sources.credential.as_ref()),
             bad_password: sources.bad_password.clone(),

@@ -246,7 +246,7 @@ impl PeerService {
             let none = || Status::failed_precondition("the agent has no spec yet");
             let spec = desired?.ok_or_else(none)?;
             self.cluster.host.keep_nodes(Some(&spec)).await;
-            (spec, ObservationTarget::Desired)
+            (spec, if dry_run { ObservationTarget::Routine } else { ObservationTarget::Desired })
         } else {
             let loaded = spec::parse(source.as_ref(), &text)
                 .map_err(|errors| Status::invalid_argument(errors.to_string()))?;

@@ -171,8 +171,7 @@ impl Reconciler {
             });
             return nodes.map(|(name, _)| name).collect();
         }
-        let answers = hosts::routine_poll(&self.cluster, spec).await;
-        let observation = hosts::merge_answers(&answers, &self.cluster.host.settings.manager, spec);
+        let observation = hosts::observe_routinely(&self.cluster, spec).await;
         let is_down =
             |process: &Fact<Process>| matches!(process, Fact::Known(Process::Stopped { .. }));
         let nodes = observation.nodes.into_iter();

@@ -61,7 +61,12 @@ impl Reconciler {
         if inspected.is_none_or(|inspected| inspected > OBSERVATION_GAP_MAX) {
             self.missing.lost = None;
         }
-        let observation = hosts::observe(&self.cluster, &spec).await;
+        // The shared poll only starts the timer. `take_in` plans from an observation of its own.
+        let observation = if unfinished.is_empty() && self.missing.lost.is_none() {
+            hosts::observe_routinely(&self.cluster, &spec).await
+        } else {
+            hosts::observe(&self.cluster, &spec).await
+        };
         self.missing.inspected = Some(Instant::now());
         self.record_promotions(&observation).await?;
         let mut lost = lost_alongside_a_quorum(&observation);

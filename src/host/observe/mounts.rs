@@ -15,6 +15,7 @@ use supervise::NodeDir;
 
 use crate::{
     compat::{HIDDEN, UNMOUNTED},
+    fact_cache::FactCache,
     host::{HostSettings, is_renewed},
 };
 
@@ -58,28 +59,47 @@ fn points_of(state_dir: &Path, paths: &DataPaths) -> io::Result<Vec<PathBuf>> {
     Ok(points)
 }
 
-/// Records the mount points of a member that answers from `paths`.
+/// Records the mount points of a member that answers from `paths`. A routine observation does so
+/// only if the record or a directory has changed.
 pub(super) fn record(
     settings: &HostSettings,
     observed: &NodeObservation,
     paths: DataPaths,
+    is_routine: bool,
 ) -> io::Result<()> {
+    static RECORDED: FactCache<MemberId, ()> = FactCache::new();
     let (Fact::Known(DataDir::Formed { member, .. }), Fact::Known(_)) =
         (&observed.data_dir, &observed.status)
     else {
         return Ok(());
     };
+    if !is_routine {
+        return write(settings, &observed.name, *member, paths);
+    }
+    let mut watched = vec![file(&settings.state_dir, &observed.name), paths.data_dir.clone()];
+    watched.extend(paths.wal_dir.clone());
+    RECORDED.get(watched, *member, settings.clock.wall(), || {
+        write(settings, &observed.name, *member, paths)
+    })
+}
+
+fn write(
+    settings: &HostSettings,
+    node: &str,
+    member: MemberId,
+    paths: DataPaths,
+) -> io::Result<()> {
     let points = points_of(&settings.state_dir, &paths)?;
     let (old, new) = (
-        read(&*settings.disk, &settings.state_dir, &observed.name),
-        Mounts { version: 1, member: *member, paths, points },
+        read(&*settings.disk, &settings.state_dir, node),
+        Mounts { version: 1, member, paths, points },
     );
     if old.as_ref() == Some(&new) {
         return Ok(());
     }
     disk::replace_checked(
         &*settings.disk,
-        &file(&settings.state_dir, &observed.name),
+        &file(&settings.state_dir, node),
         &serde_json::to_vec(&new)?,
     )
 }

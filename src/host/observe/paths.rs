@@ -57,8 +57,7 @@ pub(crate) fn storage(
     node: Option<&NodeSpec>,
     paths: Option<&DataPaths>,
 ) -> Option<Storage> {
-    let paths = paths?;
-    let next = node.map_or(&paths.data_dir, |node| &node.data_dir);
+    let (space, paths) = (free_space(disk, node, paths)?, paths?);
     let observe = |dir: &PathBuf| {
         let directory = Directory::find(dir)?;
         Ok::<_, io::Error>((directory.blocker()?, directory.mounted_inside()?))
@@ -70,9 +69,20 @@ pub(crate) fn storage(
         blocker = blocker.or(why);
         mounted_inside = mounted_inside.or(inside);
     }
-    let free_bytes = relocate::nearest(next).and_then(|near| disk.free_bytes(&near));
     let unfit = node.map(DataPaths::of).as_ref().and_then(unfit);
-    Some(Storage { blocker, mounted_inside, unfit, free_bytes: free_bytes.ok(), is_slow: false })
+    Some(Storage { blocker, mounted_inside, unfit, ..space })
+}
+
+/// Like [`storage`], with only the free space.
+pub(crate) fn free_space(
+    disk: &dyn Disk,
+    node: Option<&NodeSpec>,
+    paths: Option<&DataPaths>,
+) -> Option<Storage> {
+    let paths = paths?;
+    let next = node.map_or(&paths.data_dir, |node| &node.data_dir);
+    let free_bytes = relocate::nearest(next).and_then(|near| disk.free_bytes(&near));
+    Some(Storage { free_bytes: free_bytes.ok(), ..Storage::default() })
 }
 
 /// Returns a message with advice if a listen address does not exist on this host. An address that

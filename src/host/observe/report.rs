@@ -8,7 +8,7 @@ use supervise::{NodeState, Phase, discover, process::ProcessId};
 
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
-    observe::vitals::Vitals,
+    observe::{scope::ObservationTarget, vitals::Vitals},
     probe::{Probe, measures::Measures},
     problem::{Problem, ProblemCode},
 };
@@ -256,13 +256,14 @@ pub(crate) fn reports_of(
     kept: &BTreeMap<String, (NodeState, Probe)>,
     observed: &[NodeObservation],
     is_leaving: impl Fn(&str) -> bool,
+    target: ObservationTarget,
     now: SystemTime,
 ) -> Vec<MemberReport> {
     let report = |observed: &NodeObservation| {
         let (state, probe) = kept.get(&observed.name)?;
         let mut member = processed(&observed.name, state, observed);
         answered(&mut member, probe, observed);
-        let run = state.phase.running();
+        let run = state.phase.running().filter(|_| target != ObservationTarget::Routine);
         member.certificate = run.and_then(|run| first_certificate_to_expire(&run.launch, now));
         // For a node that is moving, the spec names files that exist only on its new host.
         let bad = observed.bad_certificates.as_ref().filter(|_| !is_leaving(&observed.name));

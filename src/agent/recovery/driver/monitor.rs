@@ -118,7 +118,7 @@ impl RecoveryDriver {
         if !is_continued {
             self.monitor.forget();
         }
-        let grounds = self.grounds(&spec).await;
+        let grounds = self.grounds(&spec, is_calm).await;
         self.monitor.inspected = Some(Instant::now());
         let Some(grounds) = grounds else {
             self.monitor.forget();
@@ -159,7 +159,7 @@ impl RecoveryDriver {
         (left <= IMMINENT).then_some(left)
     }
 
-    async fn grounds(&mut self, spec: &ClusterSpec) -> Option<Grounds> {
+    async fn grounds(&mut self, spec: &ClusterSpec, is_calm: bool) -> Option<Grounds> {
         self.monitor.lacks_quorum = false;
         let request = host::recovery_request(&self.cluster.host, spec).ok()?;
         let voters: Vec<String> =
@@ -169,7 +169,7 @@ impl RecoveryDriver {
         if voters.iter().any(|voter| stopped.contains(voter)) {
             return None;
         }
-        let observation = observe_afresh(&self.cluster, spec).await;
+        let observation = observe_afresh(&self.cluster, spec, is_calm).await;
         self.monitor.lacks_quorum = observation.members.known().is_none();
         quorum_loss::grounds(&voters, &observation)
     }
@@ -251,16 +251,23 @@ impl RecoveryDriver {
 }
 
 /// Observes the cluster, and starts over once if a node exits meanwhile. The first observation would wait for a quorum that has just
-/// been lost, and still show that node as running.
-async fn observe_afresh(cluster: &AgentContext, spec: &ClusterSpec) -> Observation {
+/// been lost, and still show that node as running. While nothing suggests a failure, the first is the shared poll.
+async fn observe_afresh(cluster: &AgentContext, spec: &ClusterSpec, is_calm: bool) -> Observation {
     let exits =
         |state: &ControlState| state.nodes.values().map(|node| node.ended_run).collect::<Vec<_>>();
     let mut states = cluster.control.watch();
     let before = exits(&states.borrow());
     let exited = async { drop(states.wait_for(|state| exits(state) != before).await) };
+    let first = async {
+        if is_calm {
+            hosts::observe_routinely(cluster, spec).await
+        } else {
+            hosts::observe(cluster, spec).await
+        }
+    };
     tokio::select! {
         biased;
-        observation = Box::pin(hosts::observe(cluster, spec)) => observation,
+        observation = Box::pin(first) => observation,
         () = exited => Box::pin(hosts::observe(cluster, spec)).await,
     }
 }
