@@ -283,7 +283,7 @@ impl Periodic for Schedule {
         if !matches!(cluster.spec(), Ok(Some(spec)) if spec.backup.is_some()) {
             return Round::Done;
         }
-        match BackupDirs::of(cluster).await {
+        match BackupDirs::polled(cluster).await {
             Ok(dirs) => {
                 // The round publishes its warning itself, before it starts a backup.
                 self.round(&dirs).await;

@@ -17,7 +17,7 @@ use std::{
 
 use base::MemberId;
 use control::{Control, ControlError, ControlState, Entry};
-use host::{Host, HostSettings, InvalidSpec, OtherHosts};
+use host::{FactCache, Host, HostSettings, InvalidSpec, OtherHosts};
 use parking_lot::Mutex;
 use spec::ClusterSpec;
 use supervise::NodeEvent;
@@ -261,6 +261,8 @@ impl Learners {
     }
 }
 
+type AllowedDirs = FactCache<(u64, Option<PathBuf>), BTreeSet<PathBuf>>;
+
 /// The shared state of this host's backup tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
@@ -270,6 +272,9 @@ pub(crate) struct Backups {
     pub(crate) refill_lock: tokio::sync::Mutex<()>,
     /// Limits concurrent operations on each backup directory.
     pub(crate) dirs: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
+    /// The directories that `agent.toml` allows, by applied index and resolved path, with the list of
+    /// those that have held a backup.
+    pub(crate) allowed: Arc<AllowedDirs>,
     /// The summaries of large backup directories.
     pub(crate) summaries: Arc<Summaries>,
     /// The state of the delta recorder.

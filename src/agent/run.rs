@@ -200,7 +200,10 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.spawn_endless("spec file", spec_watch::run(router.clone()));
     let salvager = Arc::new(crate::recovery::salvage::FromBackups(cluster.clone()));
     tasks.spawn_endless("host tasks", host::run_tasks(cluster.host.clone(), salvager));
-    tasks.spawn_endless("fences", host::follow_fences(cluster.host.clone()));
+    tasks.spawn_endless(
+        "fences",
+        host::follow_fences(cluster.host.clone(), cluster.cadence.pauses()),
+    );
     tasks.spawn_endless("boot check", boot_check::run(cluster.clone()));
     tasks.spawn_endless("metrics", metrics::run(cluster.clone()));
     tasks.drive::<config_warnings::CertificateLog>(cluster);
@@ -242,7 +245,10 @@ fn spawn_group_tasks(
         &cluster.host.settings.records,
         &group.file.host,
     );
-    tasks.spawn_endless("high-water mark", control::keep_mark(cluster.control.clone(), marks));
+    tasks.spawn_endless(
+        "high-water mark",
+        control::keep_mark(cluster.control.clone(), marks, cluster.cadence.pauses()),
+    );
     tasks.drive::<reconcile_group::GroupMembership>(cluster);
     tasks.spawn_endless("newer groups", superseded_check::run(cluster.clone(), group.clone()));
     tasks.drive::<clones::CloneCheck>(cluster);
@@ -256,11 +262,15 @@ fn spawn_group_tasks(
         tokio::time::sleep(ANSWERED).await;
         Err(AgentError::RestartRequired)
     });
-    let peers = group.peers.clone();
-    tasks.spawn_endless("trusted CAs", async move { peers.watch_trust().await });
+    let (peers, pause) = (group.peers.clone(), cluster.cadence.pauses());
+    tasks.spawn_endless("trusted CAs", async move { peers.watch_trust(pause).await });
     let transport = group.transport.handle().clone();
-    let watching =
-        blockage::watch_main(Handle::current(), cluster.control.clone(), group.blocked.clone());
+    let watching = blockage::watch_main(
+        Handle::current(),
+        cluster.control.clone(),
+        group.blocked.clone(),
+        cluster.cadence.pauses(),
+    );
     tasks.spawn_on("main thread", watching.map(Ok), &transport);
     let served = listen::serve_others(service, Handle::current(), cluster.clone(), group, ending);
     tasks.spawn_on("agent port", served, &transport);

@@ -114,7 +114,7 @@ pub(crate) async fn run(router: RequestRouter) {
                     true
                 }
                 () = tokio::time::sleep_until(next_check) => {
-                    next_check = Instant::now() + POLL_INTERVAL;
+                    next_check = Instant::now() + cluster.cadence.pause(POLL_INTERVAL);
                     again.is_some() || fingerprint(&source) != metadata
                 }
                 changed = states.changed() => {

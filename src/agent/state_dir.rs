@@ -123,12 +123,13 @@ pub(crate) async fn watch_identity(cluster: Arc<AgentContext>) -> Result<(), Age
     let (control, lock) = (identity("control"), identity(LOCK));
     let is_replaced = |name, before| identity(name).is_ok_and(|now| Ok(now) != before);
     loop {
-        tokio::time::sleep(MOUNT_POLL).await;
+        tokio::time::sleep(cluster.cadence.pause(MOUNT_POLL)).await;
         if cluster.control.state().spec.is_none() && is_replaced("control", control) {
             tracing::warn!("{} was mounted or replaced; restarting to use it", state_dir.display());
             return Err(AgentError::RestartRequired);
         }
-        if is_replaced(LOCK, lock) || identity(LOCK) == Err(io::ErrorKind::NotFound) {
+        let now = identity(LOCK);
+        if now.is_ok() && now != lock || now == Err(io::ErrorKind::NotFound) {
             return Err(AgentError::StateDirLost(state_dir.clone()));
         }
     }

@@ -247,6 +247,12 @@ impl NodeDir {
         self.read(disk, "run")
     }
 
+    /// The file that [`Self::run`] reads.
+    #[must_use]
+    pub fn run_file(&self) -> PathBuf {
+        self.root().join("run")
+    }
+
     /// Reads the record of the last exit.
     #[must_use]
     pub fn exit(&self, disk: &dyn Disk) -> Record<ExitRecord> {

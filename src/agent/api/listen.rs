@@ -61,7 +61,7 @@ pub(crate) async fn serve_others(
     };
     let revocations = revocation::Check::new(cluster.clone(), membership_of.clone());
     let blocked = group.blocked.subscribe();
-    let audited = cluster.clone();
+    let (audited, pause) = (cluster.clone(), cluster.cadence.pauses());
     let peer_service = Arc::new(PeerService { cluster, group });
     let peers = PeersServer::from_arc(peer_service.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -86,7 +86,7 @@ pub(crate) async fn serve_others(
     let served = tokio::select! {
         served = served => served,
         () = accept(&listener, secured, &revocations, &open, &admitted) => Ok(()),
-        () = open.watch() => Ok(()),
+        () = open.watch(pause) => Ok(()),
     };
     served.map_err(|error| AgentError::Address { address, source: io::Error::other(error) })?;
     // Streams may still be open; `run` decides when the agent exits.

@@ -95,7 +95,7 @@ async fn record_while_desired(cluster: &Arc<AgentContext>, endpoints: &Endpoints
         let Some(every) = desired_interval(cluster) else {
             flush::report(cluster).await;
             *cluster.backups.deltas.lock() = DeltaState::default();
-            sleep(POLL_INTERVAL).await;
+            sleep(cluster.cadence.pause(POLL_INTERVAL)).await;
             continue;
         };
         {

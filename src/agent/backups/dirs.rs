@@ -36,6 +36,14 @@ const SCRATCH: &str = "scratch";
 /// The file in the state directory that lists the directories that have held a backup.
 const KNOWN: &str = "backup-folders";
 
+/// When a directory is checked against `agent.toml`, which resolves every path named there.
+#[derive(Debug, Clone, Copy)]
+enum Check {
+    Full,
+    /// Only if the directory, its resolved path or the control state has changed.
+    IfChanged,
+}
+
 /// This host's usable backup directories, with the settings and cluster identity they were resolved
 /// for.
 #[derive(Debug, Clone)]
@@ -63,6 +71,15 @@ impl BackupDirs {
     /// Backups are not configured, there is no cluster, or the key file or every directory is
     /// unusable.
     pub(super) async fn of(cluster: &Arc<AgentContext>) -> Result<Self, BackupError> {
+        Self::resolve(cluster, Check::Full).await
+    }
+
+    /// Like [`Self::of`], for a periodic task.
+    pub(super) async fn polled(cluster: &Arc<AgentContext>) -> Result<Self, BackupError> {
+        Self::resolve(cluster, Check::IfChanged).await
+    }
+
+    async fn resolve(cluster: &Arc<AgentContext>, check: Check) -> Result<Self, BackupError> {
         let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
         let desired = spec.backup.clone().ok_or(Refusal::NotConfigured)?;
         let state = cluster.control.state();
@@ -75,7 +92,7 @@ impl BackupDirs {
                 Store::new(disk.clone(), to, &spec.name, &uuid).with_keyring(keyring.clone());
             // A staging directory has no disk of its own that could be unmounted.
             let mounted = Some(store.dir()).filter(|_| !desired.is_staging);
-            let usable = is_usable(cluster, to, mounted).await;
+            let usable = check_usable(cluster, to, mounted, check).await;
             usable.map(|()| (to.clone(), store))
         });
         let (mut dirs, mut faults) = (Vec::new(), Vec::new());
@@ -87,7 +104,7 @@ impl BackupDirs {
         }
         let (first, _) = dirs.first().ok_or_else(|| Failure::Directories(faults.clone()))?;
         let scratch = desired.scratch.clone().unwrap_or_else(|| first.join(SCRATCH));
-        is_usable(cluster, &scratch, None).await?;
+        check_usable(cluster, &scratch, None, check).await?;
         Ok(Self {
             cluster: cluster.clone(),
             spec: desired,
@@ -206,20 +223,38 @@ pub(super) async fn is_usable(
     dir: &Path,
     backups: Option<&Path>,
 ) -> Result<(), BackupError> {
+    check_usable(cluster, dir, backups, Check::Full).await
+}
+
+async fn check_usable(
+    cluster: &AgentContext,
+    dir: &Path,
+    backups: Option<&Path>,
+    check: Check,
+) -> Result<(), BackupError> {
+    let (allowed, applied) = (cluster.backups.allowed.clone(), cluster.control.state().applied);
     let (host, to, backups) = (cluster.host.clone(), dir.to_owned(), backups.map(Path::to_owned));
-    let work = move || {
-        if let Err(why) = host.desired.permits_backup(&to) {
-            return Ok(Err(BackupError::not_allowed(why)));
-        }
-        let settings = &host.settings;
-        let known = known(&*settings.disk, &settings.state_dir.join(KNOWN))?;
+    let work = move || -> Result<(), BackupError> {
+        let (settings, file) = (&host.settings, host.settings.state_dir.join(KNOWN));
+        let derive = || -> Result<BTreeSet<PathBuf>, BackupError> {
+            host.desired.permits_backup(&to).map_err(BackupError::not_allowed)?;
+            Ok(known(&*settings.disk, &file)?)
+        };
+        let known = match check {
+            Check::Full => derive()?,
+            Check::IfChanged => {
+                let resolved = to.ancestors().find_map(|it| it.canonicalize().ok());
+                let paths = vec![file.clone(), to.clone()];
+                allowed.get(paths, (applied, resolved), settings.clock.wall(), derive)?
+            }
+        };
         let gone = backups.filter(|it| known.contains(it) && !it.exists());
         let failure = gone
             .map(Failure::DirectoryGone)
             .or_else(|| disk::not_writable(&to).map(Failure::NotWritable));
-        Ok(failure.map_or(Ok(()), |failure| Err(failure.into())))
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
     };
-    in_dir(cluster, dir, CHECK_MAX, work).await?
+    in_dir(cluster, dir, CHECK_MAX, move || Ok(work())).await?
 }
 
 /// Loads the key file. The keyring is empty if backups are not encrypted.

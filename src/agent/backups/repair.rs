@@ -70,7 +70,7 @@ impl Periodic for Repair {
 
     async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         // Directories that cannot be used are reported by the backup schedule.
-        let dirs = BackupDirs::of(cluster).await.ok();
+        let dirs = BackupDirs::polled(cluster).await.ok();
         let mut warnings = Vec::new();
         if let Some(dirs) = &dirs {
             for store in &dirs.stores {

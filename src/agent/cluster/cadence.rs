@@ -24,6 +24,12 @@ impl Default for Cadence {
 }
 
 impl Cadence {
+    /// [`Self::pause`], for a task that has no access to the agent's context.
+    pub(crate) fn pauses(&self) -> impl Fn(Duration) -> Duration + Send + Sync + use<> {
+        let cadence = Self(self.0);
+        move |period| cadence.pause(period)
+    }
+
     /// The pause until the next multiple of `period`. It is never longer than `period`, and at most
     /// a quarter shorter, so a task that is out of step needs up to four rounds to rejoin the others.
     pub(crate) fn pause(&self, period: Duration) -> Duration {

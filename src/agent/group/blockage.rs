@@ -17,10 +17,15 @@ const TICK: Duration = Duration::from_secs(1);
 const TICKS_MAX: usize = 10;
 
 /// Runs on the transport thread. While `main` is blocked, it publishes that and gives up leadership.
-pub(crate) async fn watch_main(main: Handle, control: Control, blocked: watch::Sender<bool>) {
+pub(crate) async fn watch_main(
+    main: Handle,
+    control: Control,
+    blocked: watch::Sender<bool>,
+    pause: impl Fn(Duration) -> Duration,
+) {
     loop {
         let (probe, mut ticks) = (main.spawn(async {}), 0);
-        sleep(TICK).await;
+        sleep(pause(TICK)).await;
         while !probe.is_finished() {
             ticks += 1;
             if ticks >= TICKS_MAX {

@@ -64,9 +64,9 @@ impl Open {
     }
 
     /// Revalidates all connections periodically. Never returns.
-    pub(crate) async fn watch(&self) {
+    pub(crate) async fn watch(&self, pause: impl Fn(Duration) -> Duration) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(pause(POLL_INTERVAL)).await;
             self.sweep();
         }
     }

@@ -128,9 +128,9 @@ impl Peers {
     }
 
     /// Closes connections whose certificates are no longer trusted. Never returns.
-    pub(crate) async fn watch_trust(&self) {
+    pub(crate) async fn watch_trust(&self, pause: impl Fn(Duration) -> Duration) {
         match &self.dialer {
-            Some(dialer) => dialer.open.watch().await,
+            Some(dialer) => dialer.open.watch(pause).await,
             None => std::future::pending().await,
         }
     }

@@ -181,12 +181,13 @@ impl Drop for Registration<'_> {
 /// Writes this member's high-water mark outside the state directory about once a second (R17).
 /// Never returns. A failed write leaves an older mark, which detects fewer rollbacks but raises no
 /// false alarm.
-pub async fn keep_mark(control: Control, marks: Marks) {
+/// `pause` trims a period, so that the agent's tasks wake together.
+pub async fn keep_mark(control: Control, marks: Marks, pause: impl Fn(Duration) -> Duration) {
     // Opening the group already reported any read error.
     let mut written = marks.read().ok().flatten();
     let mut has_warned = false;
     loop {
-        tokio::time::sleep(MARK_INTERVAL).await;
+        tokio::time::sleep(pause(MARK_INTERVAL)).await;
         let mark = control.mark().map(|mark| mark.after(written.as_ref()));
         let Some(mark) = mark.filter(|mark| Some(*mark) != written) else { continue };
         let path = marks.clone();

@@ -1,5 +1,7 @@
 //! The methods of [`Host`] that a simulated machine answers instead, if one is attached.
 
+use std::sync::OnceLock;
+
 use base::{ClusterId, MemberId};
 use supervise::{Phase, process::ProcessId};
 use uuid::Uuid;
@@ -50,12 +52,19 @@ impl Host {
     /// Identifies this boot, or is `None` if `/proc` cannot be read. It includes the start time of
     /// init, because a container can reboot without a change of the kernel's boot ID.
     pub fn boot_id(&self) -> Option<String> {
+        // No process outlives its init.
+        static KNOWN: OnceLock<String> = OnceLock::new();
         #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return Some(machine.boot_id());
         }
+        if let Some(known) = KNOWN.get() {
+            return Some(known.clone());
+        }
         match ProcessId::of(1).map_err(|error| error.kind()) {
-            Ok(init) => Some(format!("{}/{}", init.boot, init.start_ticks)),
+            Ok(init) => {
+                Some(KNOWN.get_or_init(|| format!("{}/{}", init.boot, init.start_ticks)).clone())
+            }
             // `hidepid` hides init from an unprivileged agent.
             Err(std::io::ErrorKind::NotFound | std::io::ErrorKind::PermissionDenied) => {
                 Some(ProcessId::of(i32::try_from(std::process::id()).ok()?).ok()?.boot)

@@ -5,13 +5,16 @@
 //! machine that was rolled back as a whole, agent and data, cannot detect that locally (R17,
 //! docs/internals/decisions/0008-holes-the-model-found.md).
 
-use std::sync::atomic::Ordering;
+use std::sync::{OnceLock, atomic::Ordering};
 
 use lineage::Fence;
 use records::{Record as NodeRecord, record_dir};
 use supervise::{NodeDir, Record, process::ProcessId};
 
-use crate::host::{Host, HostSettings};
+use crate::{
+    fact_cache::FactCache,
+    host::{Host, HostSettings},
+};
 
 impl Host {
     /// Returns the reason if the boot check still keeps this host's nodes stopped.
@@ -42,8 +45,11 @@ impl Host {
     /// Whether a node of this host has run since the boot, which proves that its records are
     /// current. `None` if no run is recorded.
     pub fn has_run_since_boot(&self) -> Option<bool> {
-        let own = i32::try_from(std::process::id()).ok().and_then(|pid| ProcessId::of(pid).ok());
-        let own = own?;
+        static OWN: OnceLock<ProcessId> = OnceLock::new();
+        let own = OWN.get().or_else(|| {
+            let found = ProcessId::of(i32::try_from(std::process::id()).ok()?).ok()?;
+            Some(OWN.get_or_init(|| found))
+        })?;
         let processes = self.last_processes();
         (!processes.is_empty()).then(|| processes.iter().any(|process| process.boot == own.boot))
     }
@@ -55,12 +61,15 @@ impl Host {
 
     /// The last recorded process of each node of this host.
     fn last_processes(&self) -> Vec<ProcessId> {
+        static PROCESSES: FactCache<(), ProcessId> = FactCache::new();
         let nodes = self.own_nodes().into_iter();
         let runs = nodes.filter_map(|name| {
-            match NodeDir::of(&self.settings.state_dir, &name).run(&*self.settings.disk) {
-                Record::Known(run) => Some(run.process),
-                Record::Absent | Record::Unreadable(_) => None,
-            }
+            let dir = NodeDir::of(&self.settings.state_dir, &name);
+            let read = || match dir.run(&*self.settings.disk) {
+                Record::Known(run) => Ok(run.process),
+                Record::Absent | Record::Unreadable(_) => Err(()),
+            };
+            PROCESSES.get(vec![dir.run_file()], (), self.settings.clock.wall(), read).ok()
         });
         runs.collect()
     }

@@ -173,10 +173,11 @@ pub(crate) fn recorded_voters<'a>(
 
 /// Keeps the fences, and the guards and records of stock etcd, in step with the control state, and
 /// removes the unused files of recoveries, until the control group shuts down.
-pub async fn follow_fences(host: Arc<Host>) {
+/// `pause` trims a period, so that the agent's tasks wake together.
+pub async fn follow_fences(host: Arc<Host>, pause: impl Fn(Duration) -> Duration) {
     tokio::select! {
         () = Box::pin(follow_states(&host)) => {}
-        () = Box::pin(stock::follow(&host)) => {}
+        () = Box::pin(stock::follow(&host, pause)) => {}
         () = Box::pin(remove_leftovers(&host)) => {}
     }
 }

@@ -11,7 +11,7 @@ use base::Index;
 use control::ControlState;
 use lineage::HighWater;
 use plan::DataFormat;
-use records::{MemberMark, Record, RecordHeader, StockRecord, record_dir};
+use records::{Marker, MemberMark, Record, RecordHeader, StockRecord, record_dir};
 use spec::{Binary, DataPaths};
 use supervise::{NodeDir, Record as Kept, process::data_dir_owner};
 use tokio::time::Instant;
@@ -88,7 +88,7 @@ pub(crate) fn enrol(host: &Host, name: &str) -> Result<(), UpkeepError> {
 }
 
 /// Looks after this host's stock members once a second. Never returns.
-pub(crate) async fn follow(host: &Arc<Host>) {
+pub(crate) async fn follow(host: &Arc<Host>, pause: impl Fn(Duration) -> Duration) {
     let mut reported = BTreeMap::new();
     loop {
         let mut warnings = Vec::new();
@@ -96,7 +96,7 @@ pub(crate) async fn follow(host: &Arc<Host>) {
             warnings.extend(follow_node(host, &name, &mut reported).await);
         }
         *host.stock_warnings.lock() = warnings;
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(pause(INTERVAL)).await;
     }
 }
 
@@ -115,6 +115,9 @@ async fn follow_node(
     name: &str,
     reported: &mut BTreeMap<String, Reported>,
 ) -> Option<String> {
+    if runs_bundled_node(host, name) {
+        return None;
+    }
     if is_replaced(host, name)
         && let Some(node) = host.node(name).filter(|_| is_running(host, name))
         && let Err(error) = node.supervisor.stop().await
@@ -148,6 +151,21 @@ async fn follow_node(
     Some(format!(
         "cannot update the member record of {name}: {error}. Until that is fixed, a rolled-back data directory is not detected"
     ))
+}
+
+/// Whether the bundled `etcd-node` runs on data of its own format, and no record of stock etcd is left.
+/// Such a node keeps its own record, and never needs a guard.
+fn runs_bundled_node(host: &Host, name: &str) -> bool {
+    let Some(node) = host.node(name) else { return false };
+    let bundled = Binary::InTree.resolve(&host.settings.manager);
+    let is_bundled =
+        node.state.borrow().phase.running().is_some_and(|run| run.launch.binary == bundled);
+    let is_marked = |paths: DataPaths| {
+        host.settings.disk.exists(&Marker::path(&paths.data_dir)).unwrap_or(false)
+    };
+    is_bundled
+        && local_paths(host, name).is_some_and(is_marked)
+        && record_of(host, name).is_some_and(|it| matches!(it.read::<StockRecord>(), Ok(None)))
 }
 
 fn write_record(host: &Host, name: &str, mark: Option<MemberMark>) -> Result<(), UpkeepError> {

@@ -9,7 +9,7 @@ use client::{AuthState, Client, ClientError};
 use futures::future::join_all;
 use plan::Observation;
 use spec::Launch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     endpoints::{Endpoints, client_of},
@@ -22,6 +22,9 @@ use crate::{
 
 /// The longest interval between polls. Each poll is an entry in etcd's raft log.
 const POLL: Duration = Duration::from_secs(5);
+/// How long a cluster version of 3.6 or later is kept, because reading it takes a new connection. Only
+/// two downgrades could make it too old for the poll, and any entry in the control log discards it.
+const RELEASE_AGE_MAX: Duration = Duration::from_secs(30);
 const NO_REVISION: &str = "the manager's user may not read the auth revision";
 
 /// The result of one poll.
@@ -62,6 +65,7 @@ pub(super) fn last_observed(cluster: &AgentContext) -> Option<AuthState> {
 /// Polls while deltas are enabled, for the agent's lifetime.
 pub(super) async fn poll(cluster: &AgentContext, endpoints: &Endpoints) {
     let (mut member, mut failures) = (None::<(Launch, Client)>, 0);
+    let mut kept = None::<(Release, (u64, usize), Instant)>;
     loop {
         let (activity, last) = {
             let state = cluster.backups.deltas.lock();
@@ -70,7 +74,7 @@ pub(super) async fn poll(cluster: &AgentContext, endpoints: &Endpoints) {
         let all = endpoints.all();
         let Some(activity) = activity.filter(|_| !all.is_empty()) else {
             member = None;
-            sleep(POLL_INTERVAL).await;
+            sleep(cluster.cadence.pause(POLL_INTERVAL)).await;
             continue;
         };
         let launch = &all[failures % all.len()].launch;
@@ -81,7 +85,15 @@ pub(super) async fn poll(cluster: &AgentContext, endpoints: &Endpoints) {
         let observed = match &client {
             Ok(client) => {
                 let launches: Vec<Launch> = all.iter().map(|it| it.launch.clone()).collect();
-                let oldest = oldest_release(cluster, client, launch, &launches).await;
+                let inputs = (cluster.control.state().applied, failures);
+                kept = kept.filter(|(release, known, at)| {
+                    *release >= Release::V3_6 && *known == inputs && at.elapsed() < RELEASE_AGE_MAX
+                });
+                if kept.is_none() {
+                    let read = oldest_release(cluster, client, launch, &launches).await;
+                    kept = read.map(|release| (release, inputs, Instant::now()));
+                }
+                let oldest = kept.map(|(release, ..)| release);
                 observe(cluster, client, launch, oldest, last).await.map_err(BackupError::member)
             }
             Err(error) => Err(BackupError::member(error)),
@@ -95,7 +107,7 @@ pub(super) async fn poll(cluster: &AgentContext, endpoints: &Endpoints) {
             POLL_INTERVAL
         };
         publish(cluster, observed);
-        sleep(pause).await;
+        sleep(cluster.cadence.pause(pause)).await;
     }
 }
 

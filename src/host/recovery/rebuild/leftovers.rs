@@ -42,6 +42,8 @@ const IMAGE_SUFFIXES: [&str; 8] = [
 /// the agent started. Never returns.
 pub(crate) async fn remove_leftovers(host: &Arc<Host>) {
     let mut handled = BTreeSet::new();
+    let mut states = host.control.watch();
+    drop(states.wait_for(|it| it.recovery.is_some() || !it.recoveries.is_empty()).await);
     loop {
         tokio::time::sleep(INTERVAL).await;
         let state = host.control.state();
