@@ -1,5 +1,5 @@
 #!/bin/bash
-# Prints the CPU use of the agents of a three-host cluster from `init` that receives one put a second. It asserts no time.
+# Prints the CPU use of the agents and nodes of a three-host cluster from `init` that receives one put a second. It asserts no time.
 #
 # Usage, as root: idle.sh PROGRAMS ETCD [SECONDS]
 #
@@ -18,11 +18,12 @@ repeat() {
     while sleep "$1"; do "${outside[@]}" "${@:2}" >/dev/null || touch "$work/load-failed"; done &
     background+=" $!"
 }
-# Prints the user and system time of each agent, in clock ticks.
+# Prints the user and system time of the agent and the node of each host, in clock ticks.
 ticks() {
     local at
     for at in 1 2 3; do
-        on $at sh -c 'cat /proc/$(systemctl show -p MainPID --value etcd-manager)/stat' | awk '{print $14 + $15}'
+        on $at sh -c 'cat /proc/$(systemctl show -p MainPID --value etcd-manager)/stat; grep -hsF "(etcd-node)" /proc/[0-9]*/stat' |
+            awk 'NR == 1 {agent = $14 + $15} NR > 1 {node += $14 + $15} END {print agent, node + 0}'
     done
 }
 # measure DESCRIPTION
@@ -30,7 +31,10 @@ measure() {
     sleep 10
     ticks >"$work/ticks"
     sleep "$seconds"
-    ticks | paste - "$work/ticks" | awk -v whole="$((seconds * $(getconf CLK_TCK)))" '{printf "%6.2f%%", 100 * ($1 - $2) / whole}'
+    ticks | paste - "$work/ticks" | awk -v whole="$((seconds * $(getconf CLK_TCK)))" '{
+        agent = $1 - $3; node = $2 - $4
+        printf "%6.2f%% /%5.2f%% = %4s", 100 * agent / whole, 100 * node / whole, (node > 0 ? sprintf("%.2f", agent / node) : "-")
+    }'
     echo "  $1"
     [ ! -e "$work/load-failed" ] || failed "a request failed"
     healthy 3 || failed "the cluster is not healthy"
@@ -63,7 +67,7 @@ app=$home/pki/people/app
 repeat 1 "$etcd/etcdctl" --endpoints https://10.0.0.1:2379 --cacert "$app/ca.pem" --cert "$app/client.pem" --key "$app/client-key.pem" \
     put /app/key value
 
-echo "Share of a core for the agents on hosts 1, 2 and 3:"
+echo "Share of a core on hosts 1, 2 and 3 (agent / node = ratio):"
 measure "one put a second"
 measure_with_status "and a status from host 1 every second"
 add_deltas
