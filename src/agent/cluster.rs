@@ -7,7 +7,7 @@ pub(crate) mod summaries;
 pub(crate) mod task_board;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{
         Arc,

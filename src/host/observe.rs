@@ -136,9 +136,7 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     };
     let mut facts = facts_from(&sources, spec).await;
     check_mounts(&host.settings, &sources, spec, &mut facts.nodes);
-    if !sources.is_routine {
-        facts.warnings = damaged_key_spaces(&sources, spec);
-    }
+    facts.warnings = damaged_key_spaces(&sources, spec);
     facts.warnings.extend(host.stock_warnings.lock().clone());
     facts.identities = crate::discovery::orphans::identities(host, spec, target.is_full_draft());
     let allow = host.desired.rules().map(|(allow, _)| allow);
@@ -246,7 +244,8 @@ fn check_mounts(
 
 /// Warns about members that replaced a corrupt database: their disk may be failing.
 fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> {
-    let warnings = sources.nodes.iter().filter_map(|(name, (process, _))| {
+    let nodes = sources.nodes.iter().filter(|_| !sources.is_routine);
+    let warnings = nodes.filter_map(|(name, (process, _))| {
         let paths = node_paths(sources.disk, name, Some(process), spec, sources.state)?;
         let found = data_dir::put_aside(sources.disk, &paths.data_dir);
         let files: Vec<String> = found.iter().map(|file| file.display().to_string()).collect();
@@ -286,9 +285,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         let paths = node_paths(sources.disk, name, Some(process), spec, sources.state);
         let data_dir = supervised_dir_fact(sources.disk, paths.clone(), process, probe);
         let answering = divergence::health_of_answering(name, probe, sources.state);
-        let is_brief = sources.is_routine
-            && process.phase.running().is_some()
-            && probe.read == Fact::Known(Ok(()));
+        let is_brief = sources.is_routine && serves(process, probe);
         let checked = spec.node(name).filter(|_| !is_brief);
         let storage_of = if is_brief { free_space } else { storage };
         let observation = NodeObservation {
@@ -352,6 +349,10 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         certificate: None,
         comparison: None,
     }
+}
+
+fn serves(process: &NodeState, probe: &Probe) -> bool {
+    process.phase.running().is_some() && probe.read == Fact::Known(Ok(()))
 }
 
 fn without_key_space(sources: &Sources<'_>) -> Vec<String> {

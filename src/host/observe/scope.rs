@@ -5,8 +5,8 @@
 pub enum ObservationTarget {
     /// The committed spec.
     Desired,
-    /// The committed spec, for the leader agent's periodic search for failures. It omits the agent's
-    /// configuration warnings and credentials, the certificate reports, and the preconditions for
+    /// The committed spec, for the leader agent's periodic search for failures. It omits most
+    /// warnings, the credentials, the certificate reports, and the preconditions for
     /// restarting or moving a node that serves. Neither a plan nor `status` may be made from it.
     Routine,
     /// An uncommitted spec. Nothing is created or started for it.
