@@ -418,8 +418,8 @@ impl AgentContext {
             min_index,
             text: draft.map(|draft| draft.text.to_owned()).unwrap_or_default(),
             source: spec.source.to_string_lossy().into_owned(),
-            // Without a draft, `dry_run` asks for the routine facts. Older agents send all facts.
-            dry_run: draft.map_or(scope == ObservationTarget::Routine, |it| !it.asks_programs),
+            dry_run: draft.is_some_and(|draft| !draft.asks_programs),
+            routine: scope == ObservationTarget::Routine,
         };
         let clock = &*self.host.settings.clock;
         let (requested, requested_at) = (clock.now(), clock.wall());

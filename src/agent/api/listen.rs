@@ -13,10 +13,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tower::layer::layer_fn;
-use wire::agentpb::{
-    agent_server::AgentServer,
-    peers_server::{Peers as _, PeersServer},
-};
+use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use crate::{
     api::{audit::Audit, peer_service::PeerService, service::Service},
@@ -26,7 +23,6 @@ use crate::{
     group::{
         AgentGroup,
         connection::{HeldIo, MESSAGE_BYTES_MAX, Open, own, pair},
-        heartbeats::HeartbeatServer,
         transport::Dispatch,
     },
     group_membership::authorize::{self, Caller, Guard, MembershipOf},
@@ -62,14 +58,9 @@ pub(crate) async fn serve_others(
     let revocations = revocation::Check::new(cluster.clone(), membership_of.clone());
     let blocked = group.blocked.subscribe();
     let (audited, pause) = (cluster.clone(), cluster.cadence.pauses());
-    let peer_service = Arc::new(PeerService { cluster, group });
-    let peers = PeersServer::from_arc(peer_service.clone())
+    let peers = PeersServer::new(PeerService { cluster, group })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let heartbeats = HeartbeatServer::new(move |request| {
-        let receiver = peer_service.clone();
-        Box::pin(async move { receiver.post(request).await })
-    });
     let served = tonic::transport::Server::builder()
         .layer(layer_fn(move |inner| Dispatch {
             inner,
@@ -80,7 +71,6 @@ pub(crate) async fn serve_others(
         .layer(layer_fn(move |inner| Guard { inner, membership_of: membership_of.clone() }))
         .add_service(AgentServer::new(service))
         .add_service(peers)
-        .add_service(heartbeats)
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop);
     let open = Open::default();
     let served = tokio::select! {

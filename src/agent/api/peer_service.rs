@@ -9,7 +9,7 @@ use futures::{StreamExt as _, stream::BoxStream};
 use host::{HostFacts, ObservationTarget};
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
+use tonic::{Code, Request, Response, Status, Streaming};
 use wire::{
     agentpb::{
         BackupChunk, BackupRequest, BeginRequest, BeginResponse, EnlistRequest, EnlistResponse,
@@ -23,7 +23,7 @@ use wire::{
 use crate::{
     backups,
     cluster::AgentContext,
-    group::{AgentGroup, JoinError, heartbeats, peers::INVITING_CLUSTER, refusal::GroupRefusal},
+    group::{AgentGroup, JoinError, peers::INVITING_CLUSTER, refusal::GroupRefusal},
     group_membership::{
         authorize::{self, Caller, Membership},
         form_group::{Purpose, handshake},
@@ -138,9 +138,19 @@ impl Peers for PeerService {
             }
             self.cluster.control.step(message);
         }
-        let mut response = Response::new(PostResponse {});
-        response.metadata_mut().insert(heartbeats::OFFER, MetadataValue::from_static("1"));
-        Ok(response)
+        Ok(Response::new(PostResponse { accepts_heartbeats: true }))
+    }
+
+    async fn heartbeats(
+        &self,
+        request: Request<Streaming<PostRequest>>,
+    ) -> Result<Response<PostResponse>, Status> {
+        let (_, caller, mut batches) = request.into_parts();
+        // Each batch is authorized, because the caller may be removed meanwhile.
+        while let Some(batch) = batches.message().await? {
+            self.post(Request::from_parts(<_>::default(), caller.clone(), batch)).await?;
+        }
+        Ok(Response::new(PostResponse { accepts_heartbeats: true }))
     }
 
     /// Reports this host's facts, after applying everything that the caller has applied. A
@@ -233,7 +243,7 @@ impl Peers for PeerService {
 impl PeerService {
     /// Handles an authorized `ObservationTarget`.
     pub(crate) async fn observe(&self, request: LookRequest) -> Result<HostFacts, Status> {
-        let LookRequest { group, min_index, text, source, dry_run } = request;
+        let LookRequest { group, min_index, text, source, dry_run, routine } = request;
         if self.cluster.control.membership().is_some() || group != 0 {
             self.check_group(group)?;
         }
@@ -246,7 +256,7 @@ impl PeerService {
             let none = || Status::failed_precondition("the agent has no spec yet");
             let spec = desired?.ok_or_else(none)?;
             self.cluster.host.keep_nodes(Some(&spec)).await;
-            (spec, if dry_run { ObservationTarget::Routine } else { ObservationTarget::Desired })
+            (spec, if routine { ObservationTarget::Routine } else { ObservationTarget::Desired })
         } else {
             let loaded = spec::parse(source.as_ref(), &text)
                 .map_err(|errors| Status::invalid_argument(errors.to_string()))?;

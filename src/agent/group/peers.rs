@@ -16,7 +16,7 @@ use wire::agentpb::{
 
 use crate::group::{
     connection::{self, AddressError, Dialer, MESSAGE_BYTES_MAX, Target},
-    heartbeats::{self, HeartbeatStream},
+    heartbeats::HeartbeatStream,
     refusal::GroupRefusal,
 };
 
@@ -244,14 +244,11 @@ impl Peers {
         target: Target<'_>,
         request: PostRequest,
     ) -> Result<bool, PeerError> {
-        let mut client = self.client(target)?;
-        let answer = tokio::time::timeout(POST_MAX, client.post(request)).await;
-        let answer = answer.map_err(|_elapsed| PeerError::Timeout(POST_MAX))??;
-        Ok(answer.metadata().contains_key(heartbeats::OFFER))
+        Ok(bounded(POST_MAX, self.client(target)?.post(request)).await?.accepts_heartbeats)
     }
 
     pub(crate) fn heartbeats(&self, target: Target<'_>) -> Result<HeartbeatStream, PeerError> {
-        self.channel(target).map(HeartbeatStream::open)
+        self.client(target).map(HeartbeatStream::open)
     }
 
     /// Notifies the leader agent that the client has interrupted a goal.

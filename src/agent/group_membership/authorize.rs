@@ -359,7 +359,7 @@ mod tests {
             // Unknown calls need the operator role.
             ("/agentpb.Agent/Anything", Role::Operator),
             ("/agentpb.Peers/Post", Role::Agent),
-            ("/agentpb.Heartbeats/Post", Role::Agent),
+            ("/agentpb.Peers/Heartbeats", Role::Agent),
             ("/agentpb.Peers/Greet", Role::Agent),
             ("/else", Role::Agent),
         ];
