@@ -42,7 +42,7 @@ const READ_ONLY: [&str; 13] = [
 ];
 /// The verdict for each call between agents. The columns follow [`Membership`]: no group, member,
 /// awaited, stranger.
-const AMONG_AGENTS: [(&str, [Verdict; 4]); 11] = {
+const AMONG_AGENTS: [(&str, [Verdict; 4]); 12] = {
     use Verdict::{IfVouched, No, Yes};
     [
         // Open to all agents, so that a removed agent can learn of its removal.
@@ -51,6 +51,7 @@ const AMONG_AGENTS: [(&str, [Verdict; 4]); 11] = {
         ("Begin", [Yes, Yes, Yes, No]),
         ("Enlist", [Yes, Yes, IfVouched, IfVouched]),
         ("Post", [No, Yes, IfVouched, IfVouched]),
+        ("Heartbeats", [No, Yes, IfVouched, IfVouched]),
         ("Look", [Yes, Yes, IfVouched, IfVouched]),
         ("Interrupt", [No, Yes, IfVouched, IfVouched]),
         ("Witness", [No, Yes, IfVouched, IfVouched]),
@@ -414,6 +415,7 @@ mod tests {
             ("/agentpb.Peers/Begin", [Yes, Yes, Yes, No]),
             ("/agentpb.Peers/Enlist", [Yes, Yes, IfVouched, IfVouched]),
             ("/agentpb.Peers/Post", [No, Yes, IfVouched, IfVouched]),
+            ("/agentpb.Peers/Heartbeats", [No, Yes, IfVouched, IfVouched]),
             ("/agentpb.Peers/Look", [Yes, Yes, IfVouched, IfVouched]),
             ("/agentpb.Agent/Hello", [Yes, Yes, Yes, Yes]),
             ("/agentpb.Agent/Apply", [No, Yes, No, No]),

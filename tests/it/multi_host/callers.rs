@@ -37,7 +37,11 @@ pub(super) async fn greet(channel: Channel) -> Result<GreetResponse> {
 async fn post(channel: Channel, group: u64, from: u64) -> Answer {
     let message = raftpb::Message { from, term: 1, ..raftpb::Message::default() };
     let messages = vec![message.encode_to_vec().into()];
-    answer(PeersClient::new(channel).post(PostRequest { group, messages }).await)
+    let (mut peers, batch) = (PeersClient::new(channel), PostRequest { group, messages });
+    let streamed = answer(peers.heartbeats(tokio_stream::once(batch.clone())).await);
+    let posted = answer(peers.post(batch).await);
+    assert_eq!(streamed.is_ok(), posted.is_ok(), "{streamed:?} on a stream, {posted:?} alone");
+    posted
 }
 
 /// The JSON of a group record and of an agent list for these hosts.
