@@ -267,7 +267,7 @@ fn hash_of(file: &dyn DiskFile, bytes: u64) -> io::Result<Sha256> {
 pub(crate) fn append_digest(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let file = disk.open(path, Open::Write)?;
     let bytes = file.len()?;
-    file.write_at(&hash_of(&*file, bytes)?.finalize(), bytes)?;
+    file.write_at(&hash_of(&*file, bytes)?.digest(), bytes)?;
     file.sync()
 }
 
