@@ -1,5 +1,6 @@
 # Alert rules for clusters that etcd-manager runs, with etcd-node or stock etcd. They need the jobs
 # and labels of prometheus.yml. See docs/guides/monitor/monitoring.md.
+# Without a package, read a runbook with `etcd-manager explain URL`.
 #
 # Every agent reports on the whole cluster, so the rules aggregate the agents' samples.
 

@@ -108,7 +108,7 @@ pub(crate) enum Command {
     Plan(plan::Plan),
     /// Validate a spec file or an agent.toml
     Check(check::Check),
-    /// Explain an error or problem code, or list all codes
+    /// Explain an error or problem code, or print a docs/ page of the manual
     Explain(explain::Explain),
     /// Print the applied spec, or an earlier revision
     Spec(spec::Spec),

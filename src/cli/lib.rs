@@ -16,6 +16,7 @@ mod certificates;
 mod commands;
 mod edit_spec;
 mod local_audit;
+mod manual;
 mod options;
 mod overview;
 mod requests;

@@ -83,13 +83,11 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
         Err(error) => Err(Failure::failed(format!("cannot start the async runtime: {error}"))),
     };
     connect::multiplex::close_all();
-    match done {
-        Ok(outcome) => outcome.code(),
-        Err(failure) => {
-            ui.error(&failure.text);
-            failure.code
-        }
+    if let Err(failure) = &done {
+        ui.error(&failure.text);
     }
+    ui.offer_cited_page();
+    exit_status(&done)
 }
 
 /// Finds a private key in place of its file's path, before an error or the audit log can quote it.

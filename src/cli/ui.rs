@@ -23,6 +23,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tonic::Streaming;
 use wire::agentpb::Progress;
 
+use crate::manual;
+
 /// The interval between progress updates on a terminal.
 const LIVE_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between progress updates that each print a line.
@@ -51,6 +53,8 @@ pub(crate) struct Ui {
     pub(crate) cluster: String,
     /// If set, collects the lines that report a request's failure instead of printing them.
     withheld: Option<Vec<Progress>>,
+    /// The page of the manual that was cited most recently.
+    cited_page: Option<String>,
     progress_format: Output,
     started: Instant,
     last_update: Instant,
@@ -75,6 +79,7 @@ impl Ui {
             secrets: spec::redaction::ChangeFilter::default(),
             cluster: String::new(),
             withheld: None,
+            cited_page: None,
             progress_format: Output::Text,
             started,
             last_update: started,
@@ -104,6 +109,7 @@ impl Ui {
     /// Prints text on standard output without adding a newline.
     pub(crate) fn print(&mut self, text: &str) {
         self.clear();
+        self.note_cited_page(text);
         drop(self.out.write_all(text.as_bytes()));
         drop(self.out.flush());
     }
@@ -157,6 +163,22 @@ impl Ui {
         self.follow_with_message(interrupted, lines, output).await
     }
 
+    /// On a terminal, prints the command that opens the page that the output has cited.
+    pub(crate) fn offer_cited_page(&mut self) {
+        if let Some(page) = self.cited_page.take()
+            && self.is_terminal()
+            && self.err.is_terminal()
+        {
+            self.error(&format!("To read the cited page: etcd-manager explain {page}"));
+        }
+    }
+
+    fn note_cited_page(&mut self, text: &str) {
+        if let Some(page) = manual::cited_in(text) {
+            self.cited_page = Some(page.to_owned());
+        }
+    }
+
     fn show_step(&mut self, text: String) {
         self.last_update = SystemClock.now();
         match &self.bar {
@@ -178,6 +200,7 @@ impl Reporter for Ui {
 
     fn error(&mut self, text: &str) {
         self.clear();
+        self.note_cited_page(text);
         drop(writeln!(self.err, "{}", text.trim_end()));
     }
 

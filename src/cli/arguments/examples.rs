@@ -30,6 +30,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("plan", "Review the effect of an edit before applying it", "plan cluster.toml"),
     ("check", "Validate a spec without contacting any agent", "check prod.toml"),
     ("explain", "Show the cause and fix of an error", "explain E-SPEC-03"),
+    ("explain", "Read a page that a message cites", "explain docs/pki.md"),
     ("explain", "List all error codes", "explain"),
     ("spec", "Print the applied spec of a remote cluster", "spec --agent 10.0.0.1:2378"),
     ("status", "Show the cluster's health", "status"),

@@ -1,29 +1,17 @@
-//! `explain`: describes an error code or a problem code. Their pages of the manual are embedded in the
-//! program, so they need not be installed.
+//! `explain`: describes an error code or a problem code, or prints a page of the embedded manual.
 
 use agent::layout::{Page, Tone, WIDTH};
 use clap::Args;
 use ops::outcome::{Failure, Outcome, USAGE};
 
-use crate::ui::Ui;
-
-macro_rules! pages {
-    ($($name:literal)*) => { &[$(include_str!(concat!("../../../docs/reference/errors/E-", $name, ".md"))),*] };
-}
-
-/// Each page starts with the line `# CODE: title`.
-const PAGES: &[&str] = pages![
-    "NODE-01" "NODE-02" "NODE-03" "NODE-04"
-    "SPEC-01" "SPEC-02" "SPEC-03" "SPEC-04" "SPEC-05" "SPEC-06" "SPEC-07" "SPEC-08" "SPEC-09"
-    "SPEC-10" "SPEC-11" "SPEC-12" "SPEC-13" "SPEC-14" "SPEC-15" "SPEC-16" "SPEC-17" "SPEC-18"
-    "SPEC-19" "SPEC-20" "SPEC-21" "SPEC-22" "SPEC-23" "SPEC-24" "SPEC-25"
-];
+use crate::{manual, ui::Ui};
 
 const PROBLEMS: &str = include_str!("../../../docs/reference/problems.md");
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Code, such as E-SPEC-03 or link-down [default: list all codes]
+    /// Code, such as E-SPEC-03 or link-down, or page, such as docs/README.md [default: list all codes]
+    #[arg(value_name = "CODE|PAGE")]
     code: Option<String>,
 }
 
@@ -31,7 +19,10 @@ pub(crate) fn run(arguments: &Explain, ui: &mut Ui) -> Result<Outcome, Failure> 
     match &arguments.code {
         Some(code) => match problem(code) {
             Some(text) => ui.print(&text),
-            None => ui.print(page(code)?),
+            None => {
+                // Unlike `print`, this adds no hint about the pages that the text cites.
+                ui.copy(page(code)?.as_bytes());
+            }
         },
         None => ui.print(&(list() + &problem_list())),
     }
@@ -67,18 +58,25 @@ fn problem_list() -> String {
     problem_rows().map(|[code, _, meaning, ..]| format!("{code:27}  {meaning}\n")).collect()
 }
 
-/// Finds the page of a code, ignoring case.
-fn page(code: &str) -> Result<&'static str, Failure> {
-    let found = PAGES.iter().copied().find(|page| heading(page).0.eq_ignore_ascii_case(code));
-    found.ok_or_else(|| {
-        let text =
-            format!("unknown error code {code:?}; run `etcd-manager explain` to list the codes");
+/// Each of these pages starts with the line `# CODE: title`.
+fn error_pages() -> impl Iterator<Item = &'static str> {
+    let pages = manual::PAGES.iter().filter(|(path, _)| path.starts_with("reference/errors/E-"));
+    pages.map(|(_, text)| *text)
+}
+
+/// Finds a page by its error code, ignoring case, or by its path.
+fn page(name: &str) -> Result<&'static str, Failure> {
+    let found = error_pages().find(|page| heading(page).0.eq_ignore_ascii_case(name));
+    found.or_else(|| manual::find(name)).ok_or_else(|| {
+        let text = format!(
+            "unknown code or page {name:?}; run `etcd-manager explain` to list the codes, or `etcd-manager explain docs/SUMMARY.md` to list the pages"
+        );
         Failure::new(USAGE, text)
     })
 }
 
 fn list() -> String {
-    let headings = PAGES.iter().map(|page| heading(page));
+    let headings = error_pages().map(heading);
     headings.map(|(code, title)| format!("{code}  {title}\n")).collect()
 }
 
@@ -107,7 +105,7 @@ mod tests {
                 continue;
             }
             let text = fs::read_to_string(&path).unwrap();
-            assert_eq!(page(code), Ok(text.as_str()), "add {code} to PAGES");
+            assert_eq!(page(code), Ok(text.as_str()), "{code}");
             assert_eq!(page(&code.to_lowercase()), Ok(text.as_str()));
             assert!(text.contains("\n## Cause\n") && text.contains("\n## Fix\n"), "{code}");
             assert!(list().lines().any(|line| line.starts_with(code)), "{code}");

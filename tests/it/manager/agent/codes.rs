@@ -60,6 +60,8 @@ fn explain_prints_the_page_that_a_diagnostic_points_to() -> Result<()> {
     let page = managed.run(&["explain", "E-SPEC-03"])?;
     assert_eq!(page.code, 0, "{page:?}");
     assert_eq!(page.out, include_str!("../../../../docs/reference/errors/E-SPEC-03.md"));
+    let cited = managed.run(&["explain", "docs/pki.md"])?;
+    assert_eq!(cited.out, include_str!("../../../../docs/pki.md"));
     let list = managed.run(&["explain"])?;
     assert_eq!(list.code, 0, "{list:?}");
     ensure!(list.out.lines().any(|line| line.starts_with("E-NODE-01 ")), "{list:?}");
