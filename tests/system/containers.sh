@@ -3,7 +3,7 @@
 # address 10.0.0.N, and 9 is the workstation. Their network is not connected to this machine's. They are removed on exit.
 #
 # The caller sets `programs` to the directory of our three programs, and `etcd` to that of a stock etcd and etcdctl. The
-# processes listed in `background` are stopped on exit.
+# processes listed in `background` are stopped on exit. If `programs` is empty, the workstation gets no programs.
 root=$(dirname "$(realpath "$0")")/../../.cache/trees/ssh
 work=$(mktemp -d /var/tmp/em-ssh.XXXXXX)
 switch=ems$$ background=''
@@ -95,7 +95,7 @@ start() {
     for at in "$@"; do eventually "host $at boots" booted "$at"; done
     home=$work/9/root/root bin=$work/9/root/usr/local/bin
     install -D -m 600 -t "$home/.ssh" "$work/id_ed25519" "$work/known_hosts"
-    [ ! -e "$bin/etcd-manager" ] || return 0
+    [[ -n $programs && ! -e $bin/etcd-manager ]] || return 0
     for name in etcd-manager etcd-node; do strip -o "$bin/$name" "$programs/$name"; done
     mkdir -p "$bin/../lib/etcd-manager"; strip -o "$bin/../lib/etcd-manager/etcdctl" "$programs/etcdctl"
     cp "$etcd/etcdctl" "$bin"

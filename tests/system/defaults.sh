@@ -1,6 +1,6 @@
 #!/bin/bash
 # Tests that the package works as installed, under systemd: the service chooses its mode, a node runs as etcd with
-# managed TLS, and a node can lock its memory.
+# managed TLS, a node can lock its memory, and the backup timer works.
 #
 # Usage, as root: defaults.sh ROOT PACKAGE
 #
@@ -61,6 +61,16 @@ run grep -x single /etc/hooked
 locked=$(inside awk '$1 == "VmLck:" { print $2 }' "/proc/$(nodes)/status")
 [ "${locked:-0}" -gt 8192 ] || failed "the node has locked ${locked:-0} KiB, which is within the default limit"
 echo "ok: cluster.toml alone selects single-machine mode; a node of $locker locks $locked KiB"
+
+! inside systemctl --quiet is-enabled etcd-manager-backup.timer || failed "the package enables the backup timer"
+backups=/var/lib/etcd-manager-backup/backups
+echo "BACKUP_ARGS=--endpoints http://127.0.0.1:2379 --to $backups --keep-last 2" >"$work/root$etc/backup.env"
+# A test restore needs more free space than the container has.
+mount -o remount,size=4g "$work"
+run systemctl start etcd-manager-backup.service
+run etcd-manager backup verify --from $backups --max-age 1h
+run systemctl enable --now etcd-manager-backup.timer
+echo "ok: the backup service stores a verified backup"
 expect 0 stop; none || failed "a node is left after stop"
 
 # Follow the hint. `join` refuses a machine that has a cluster of its own.
@@ -79,4 +89,7 @@ for key in $etc/pki/hosts/127.0.0.1/{agent,issuer}-key.pem; do
 done
 echo "ok: \`host\` in agent.toml selects multi-host mode; a node runs as etcd with managed TLS"
 remove; none || failed "a node is left after the removal"
+! inside systemctl --quiet is-active etcd-manager-backup.timer || failed "the backup timer runs after the removal"
+run test ! -L /etc/systemd/system/timers.target.wants/etcd-manager-backup.timer
+run test -d $backups
 echo "passed: defaults $kind"

@@ -5,6 +5,7 @@
 # Usage: programs.sh directory BIN_DIR
 #        programs.sh deb PACKAGE ETCD_CLIENT_PACKAGE
 #        programs.sh old-system ROOT OLD_KERNEL GLIBC_VERSION
+#        programs.sh image OCI_BUNDLE ETCD_DIR
 set -euo pipefail
 [ $$ = 1 ] || { echo "programs.sh: run this through scripts/package/check" >&2; exit 2; }
 cd /
@@ -47,8 +48,8 @@ cluster() {
     "${manager[@]}" backup create -f "$spec" >/dev/null || failed "backup"
     local ctl=("${manager[@]}" ctl -f "$spec")
     # Only our etcdctl has `snapshot restore --for-etcd`, for which it must find etcd-node.
-    "${ctl[@]}" snapshot save /mnt/cluster/saved.db --endpoints 127.0.0.1:12379 &&
-        "${ctl[@]}" snapshot restore /mnt/cluster/saved.db --data-dir /mnt/cluster/restored --for-etcd 3.5 || failed "etcdctl"
+    "${ctl[@]}" snapshot save /mnt/cluster/saved.db --endpoints 127.0.0.1:12379 || failed "etcdctl"
+    "${ctl[@]}" snapshot restore /mnt/cluster/saved.db --data-dir /mnt/cluster/restored --for-etcd 3.5 || failed "etcdctl"
     kill -9 "$(pgrep -ox etcd-node)"
     for number in 1 2 3; do put_and_get http://127.0.0.1:${number}2379 http://127.0.0.1:${number}2379 "after a crash $number"; done
     "${manager[@]}" status -f "$spec" || :
@@ -82,6 +83,22 @@ old-system)
     node=$(pgrep -ox etcd-node)
     grep -qF "/libc-$4.so" "/proc/$node/maps" || failed "the node does not use glibc $4"
     echo "ok: the nodes use glibc $4"
+    ;;
+image)
+    root=$2/rootfs url=http://localhost:2379
+    mount_system
+    # A container runtime supplies this file.
+    echo '127.0.0.1 localhost' >"$root/etc/hosts"
+    mkdir /mnt/cluster
+    "$3/etcd" --data-dir /mnt/cluster/etcd >/mnt/cluster/etcd.log 2>&1 &
+    put_and_get $url $url first
+    mapfile -t enter < <(jq -r --arg root "$root" '.process | "env", "-i", .env[], "unshare", "--root", $root, "--wd", .cwd,
+        "--setuid", .user.uid, "--setgid", .user.gid, .args[0]' "$2/config.json")
+    "${enter[@]}" status --endpoints $url || failed "status"
+    "${enter[@]}" backup usage --endpoints $url || failed "backup usage"
+    "${enter[@]}" backup create --endpoints $url --to backups || failed "backup create"
+    "${enter[@]}" backup verify --from backups --max-age 1h || failed "backup verify"
+    [ "$(stat -c %u "$root/data/backups")" = 65532 ] || failed "the image does not run as its own user"
     ;;
 *) echo "programs.sh: unknown scenario: $1" >&2; exit 2 ;;
 esac
