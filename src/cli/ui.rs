@@ -242,7 +242,7 @@ impl Reporter for Ui {
 
     fn step(&mut self, text: String) {
         if self.bar.is_none() && !self.is_json() && self.err.is_terminal() {
-            self.bar = Some(spinner());
+            self.bar = spinner();
         }
         self.show_step(format!("{text} ..."));
         self.step = text;
@@ -288,13 +288,17 @@ impl Drop for Ui {
     }
 }
 
-fn spinner() -> ProgressBar {
+/// `None` if standard error is redirected or is a dumb terminal, where a bar discards its lines.
+fn spinner() -> Option<ProgressBar> {
     let bar = ProgressBar::new_spinner();
+    if bar.is_hidden() {
+        return None;
+    }
     if let Ok(style) = ProgressStyle::with_template("{spinner} {wide_msg}") {
         bar.set_style(style);
     }
     bar.enable_steady_tick(LIVE_INTERVAL);
-    bar
+    Some(bar)
 }
 
 #[cfg(test)]

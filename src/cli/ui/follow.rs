@@ -181,7 +181,7 @@ impl<'a> View<'a> {
         if !ui.is_terminal() {
             return Self::Plain(ui);
         }
-        let bar = spinner();
+        let Some(bar) = spinner() else { return Self::Plain(ui) };
         Self::Live { bar, ui }
     }
 

@@ -27,6 +27,23 @@ fn is_coloured_on_a_terminal(managed: &Managed, no_color: &str) -> Result<bool> 
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test runs the program under test")]
+fn a_dumb_terminal_shows_the_steps() -> Result<()> {
+    let managed = Managed::new(1, "")?;
+    managed.ended(&["apply"], 0)?;
+    managed.ended(&["stop"], 0)?;
+    let terminal = nix::pty::openpty(None, None)?;
+    let mut command = Command::new(oracle::manager());
+    command.arg("apply").env("TERM", "dumb").stdin(std::process::Stdio::null());
+    ensure!(command.current_dir(managed.root()).stdout(terminal.slave).status()?.success());
+    let mut shown = [0; 4096];
+    let count = fs::File::from(terminal.master).read(&mut shown)?;
+    let text = String::from_utf8_lossy(&shown[..count]);
+    ensure!(text.contains("start n1"), "{text}");
+    Ok(())
+}
+
+#[test]
 fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result<()> {
     let managed = Managed::new(3, "")?;
     ensure!(managed.ended(&["status"], 4)?.contains("etcd-manager apply"));
