@@ -1,5 +1,5 @@
 #!/bin/bash
-# Tests the commands of docs/guides/repair/disasters.md on clusters from `init`, in the containers of containers.sh.
+# Tests the handbook's commands for backups and repairs on clusters from `init`, in the containers of containers.sh.
 #
 # Usage, as root: disasters.sh SCENARIO PROGRAMS ETCD [WEED]
 #
@@ -8,7 +8,7 @@
 # stock etcd and etcdctl. WEED is the SeaweedFS binary, which `guide`, `joined` and `staging` need.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") weed=${4:-}
-page=$(dirname "$0")/../../docs/guides/repair/disasters.md
+handbook=$(dirname "$0")/../../docs/handbook
 . "$(dirname "$0")/containers.sh"
 
 # The applications and the S3 server run at 10.0.0.100, and survive every disaster. So do the files in $safe.
@@ -57,15 +57,17 @@ answer_questions() {
         esac
     done 3>"$work/output"
 }
-# follow HEADING: runs the commands of this section of the guide at a terminal on the workstation.
+# follow HEADING: runs the commands of this section of the handbook at a terminal on the workstation,
+# with this test's revision, prefix and user.
 follow() {
     local command commands started status
-    mapfile -t commands < <(awk -v title="## $1" '/^## /{here = $0 == title} /^```$/{code = 0} here && code; /^```sh$/{code = 1}' "$page")
+    mapfile -t commands < <(awk -v title="## $1" '/^## /{here = $0 == title} /^```$/{code = 0} here && code; /^```sh$/{code = 1}' "$handbook"/*.md |
+        sed "s|--revision 5|--revision ${revision:-}|; s|/app/orders/|/app/|; s|revoke ann|revoke reports|")
     [ ${#commands[@]} -gt 0 ] || failed "the guide has no commands under \"$1\""
     [ -p "$home/keyboard" ] || mkfifo "$home/keyboard"
     for command in "${commands[@]}"; do
         started=$SECONDS
-        on 9 env "revision=${revision:-}" sh -c 'timeout 400 script -qec "$0" /dev/null <keyboard' "$command" | answer_questions >"$home/keyboard"
+        on 9 sh -c 'timeout 400 script -qec "$0" /dev/null <keyboard' "$command" | answer_questions >"$home/keyboard"
         status=${PIPESTATUS[0]}
         [ "$status" = 0 ] || failed "$command exited with status $status"
         echo "\$ $command"; cat "$work/output"; echo "ok: $command, in $((SECONDS - started)) s"
@@ -184,7 +186,7 @@ lost_workstation() {
     local before; before=$(pids 1 2 3)
     replace_workstation
     cp "$safe/reader.env" "$home/store.env"
-    follow "Rehearse"
+    follow "Run a drill"
     cp "$safe/store.env" "$home"
     follow "The workstation is lost"
     expect 0 ctl get /app/greeting; mentions "$greeting"
@@ -213,44 +215,44 @@ lost_everything() {
     is_refused() { ! patience=5s reads late 1; }
     eventually "the certificate is revoked" is_refused
     write 1 rebuilt; back_up
-    follow "Rehearse"; mentions "$revision"
+    follow "Run a drill"; mentions "$revision"
 }
 
 lost_data() {
     client app 1 del /app/greeting; await_deltas recorded_ms
-    follow "Keys were deleted"; serves 1 2 3
+    follow "Undo a deletion"; serves 1 2 3
     write 1 good; client app 1 put /app/greeting bad; await_deltas recorded_ms
-    follow "Bad writes are everywhere"; serves 1 2 3
+    follow "Restore the whole cluster"; serves 1 2 3
     lose_data n2
-    follow "One member's data is lost"; serves 1 2 3
+    follow "If only the data is lost"; serves 1 2 3
     write 1 latest; await_deltas recorded_ms
     lose_data n1 n2 n3
-    follow "Every member's data is lost"; serves 1 2 3
+    follow "If every member has lost its data"; serves 1 2 3
 }
 
 lost_hosts() {
     wipe 3; start 4
-    follow "One host is lost"; serves 1 2 4
+    follow "Move the member to a new machine"; serves 1 2 4
     wipe 2 4; start 5 6
     follow "Most hosts are lost"; serves 1 5 6
     write 5 moved; back_up
-    follow "Rehearse"; mentions "$revision"
+    follow "Run a drill"; mentions "$revision"
 }
 
 prepared() {
     start_s3; start 1 2 3
     cp -p "$safe/store.env" "$home"
-    follow "Prepare"
+    follow "Start your next cluster with a bucket"
     mv "$home/offline.key" "$safe"
     add_applications
-    follow "A certificate has leaked"
+    follow "Revoke a certificate"
     back_up
 }
 
 # The lesser disasters come last, to show that a rebuilt cluster survives them.
 guide() {
     for part in prepared lost_workstation lost_everything lost_data lost_hosts; do $part; echo "ok: $part, after $SECONDS s"; done
-    ! grep '^## ' "$page" | grep -vxFf "$work/followed" || failed "these sections of the guide were not run"
+    ! grep '^## ' "$handbook/disasters.md" | grep -vx '## Check' | grep -vxFf "$work/followed" || failed "these sections of the guide were not run"
 }
 
 # An existing cluster of stock etcd opts in. Its workstation keeps the old context, and the rebuild is interrupted.

@@ -1,4 +1,4 @@
-//! Runs the commands of the tutorial, and of the "Try it" sections of the restore and recovery guides.
+//! Runs the commands of the tutorial, and of the exercises that follow it.
 //!
 //! The blocks fenced as `sh` run in order, in one shell. Blocks fenced as `sh no-test` are skipped.
 
@@ -14,13 +14,12 @@ use crate::harness::{
 };
 
 const TUTORIAL: &str = include_str!("../../../docs/start/first-cluster.md");
-const RESTORE: &str = include_str!("../../../docs/guides/backup/restore.md");
-const RECOVER: &str = include_str!("../../../docs/guides/repair/recover.md");
+const EXERCISES: &str = include_str!("../../../docs/start/practice.md");
 
 /// The time limit for all commands of a page.
 const PAGE_MAX: Duration = Duration::from_secs(200);
 const CONVERGE_MAX: Duration = Duration::from_secs(30);
-/// Creates the tutorial's cluster, from which the guides start.
+/// Creates the tutorial's cluster, from which the exercises start.
 const SETUP: &str = "etcd-manager apply\neval \"$(etcd-manager endpoints)\"\n";
 
 /// The contents of all blocks fenced as `language`, without the indentation of their fences.
@@ -40,11 +39,11 @@ pub(crate) fn blocks(page: &str, language: &str) -> String {
     contents
 }
 
-/// The commands of a guide's "Try it" section, preceded by the setup that it assumes.
-fn exercise(page: &str) -> Result<String> {
-    let (_, rest) = page.split_once("\n## Try it\n").context("no section \"Try it\"")?;
+/// The commands of the exercise with this title, preceded by the setup that it assumes.
+fn exercise(title: &str) -> Result<String> {
+    let (_, rest) = EXERCISES.split_once(&format!("\n## {title}\n")).context("no such exercise")?;
     let commands = blocks(rest.split("\n## ").next().unwrap_or_default(), "sh");
-    ensure!(!commands.is_empty(), "the section \"Try it\" has no commands");
+    ensure!(!commands.is_empty(), "{title} has no commands");
     Ok(format!("{SETUP}{commands}"))
 }
 
@@ -88,10 +87,10 @@ fn run(managed: &Managed, commands: &str) -> Result<String> {
     Ok(shell.log())
 }
 
-/// Runs a guide's exercise, and checks that it leaves a converged cluster of a new generation.
-fn replaces_the_generation(page: &str) -> Result<()> {
+/// Runs an exercise, and checks that it leaves a converged cluster of a new generation.
+fn replaces_the_generation(title: &str) -> Result<()> {
     let managed = tutorial_directory()?;
-    let commands = exercise(page)?;
+    let commands = exercise(title)?;
     run(&managed, SETUP)?;
     let before = managed.status()?;
     let output = run(&managed, &commands)?;
@@ -116,10 +115,10 @@ fn the_tutorial_works_as_written() -> Result<()> {
 
 #[test]
 fn the_restore_guide_works_as_written() -> Result<()> {
-    replaces_the_generation(RESTORE)
+    replaces_the_generation("Go back in time")
 }
 
 #[test]
 fn the_recovery_guide_works_as_written() -> Result<()> {
-    replaces_the_generation(RECOVER)
+    replaces_the_generation("Lose two disks")
 }
