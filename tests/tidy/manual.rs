@@ -1,4 +1,4 @@
-//! Checks that the manual's links resolve, that its index reaches every page, and that the packages install it.
+//! Checks that the manual's links and citations resolve, that its summary lists every page, and that the packages install it.
 
 use std::{
     collections::BTreeSet,
@@ -98,20 +98,46 @@ fn every_link_in_the_manual_resolves() {
 }
 
 #[test]
-fn every_page_is_reachable_from_the_index() {
-    let canonical = |path: &Path| path.canonicalize().expect("the page exists");
-    let mut unreached: BTreeSet<PathBuf> =
-        files("docs", ".md").iter().map(|page| canonical(page)).collect();
-    let mut open = vec![canonical(&root().join("docs/README.md"))];
-    while let Some(page) = open.pop() {
-        if unreached.remove(&page) {
-            open.extend(links(&read(&page)).iter().filter_map(|link| resolve(&page, link)));
+fn the_summary_lists_every_page_once() {
+    let summary = root().join("docs/SUMMARY.md");
+    let listed = links(&read(&summary));
+    let mut faults = Vec::new();
+    for page in files("docs", ".md").iter().filter(|page| **page != summary) {
+        let name = short(page);
+        if listed.iter().filter(|link| format!("docs/{link}") == name).count() != 1 {
+            faults.push(format!("{name}: list it exactly once in docs/SUMMARY.md"));
         }
     }
-    let faults: Vec<String> = unreached
-        .iter()
-        .map(|page| format!("{}: link to it from docs/README.md", short(page)))
-        .collect();
+    none(&faults);
+}
+
+#[test]
+fn every_handbook_page_ends_with_a_check() {
+    let mut faults = Vec::new();
+    for page in &files("docs/handbook", ".md") {
+        if prose(&read(page)).into_iter().rfind(|line| line.starts_with('#')) != Some("## Check") {
+            faults.push(format!("{}: end it with the section \"Check\"", short(page)));
+        }
+    }
+    none(&faults);
+}
+
+#[test]
+fn pages_that_the_programs_cite_exist() {
+    let is_separator = |it: char| !it.is_ascii_alphanumeric() && !"/.#-_".contains(it);
+    let is_test = |path: &Path| path.ends_with("tests.rs") || short(path).contains("/tests/");
+    let mut faults = Vec::new();
+    for file in files("src", ".rs").iter().filter(|path| !is_test(path)) {
+        let text = read(file);
+        let words = super::code(&text).split(is_separator).map(|word| word.trim_end_matches('.'));
+        for cited in words.filter(|word| word.starts_with("docs/") && word.contains(".md")) {
+            let (path, anchor) = cited.split_once('#').unwrap_or((cited, ""));
+            let page = root().join(path);
+            if !(page.is_file() && (anchor.is_empty() || anchors(&read(&page)).contains(anchor))) {
+                faults.push(format!("{}: {cited}: no such page or heading", short(file)));
+            }
+        }
+    }
     none(&faults);
 }
 
