@@ -1,5 +1,5 @@
 # Alert rules for clusters that etcd-manager runs, with etcd-node or stock etcd. They need the jobs
-# and labels of prometheus.yml. See docs/guides/monitor/monitoring.md.
+# and labels of prometheus.yml. See docs/handbook/monitoring.md.
 #
 # Every agent reports on the whole cluster, so the rules aggregate the agents' samples.
 

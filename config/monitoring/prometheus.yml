@@ -1,4 +1,4 @@
-# Scrapes a cluster whose nodes serve their metrics over plain HTTP. See docs/guides/monitor/monitoring.md.
+# Scrapes a cluster whose nodes serve their metrics over plain HTTP. See docs/handbook/monitoring.md.
 #
 # Replace the addresses, the cluster's name and the nodes' names. Keep the job names and the
 # label names: alerts.yml and dashboard.json use them.

@@ -76,7 +76,7 @@ pub(crate) async fn apply_loaded(
         let advice = if hello.host.is_empty() {
             "To upgrade the agent, send it SIGTERM (nodes keep running) and run `apply` again"
         } else {
-            "Upgrade the older one (docs/start/install.md)"
+            "Upgrade the older one (docs/handbook/upgrades.md)"
         };
         ui.error(&format!(
             "the agent (pid {}) is version {}, but this program is {}. {advice}",

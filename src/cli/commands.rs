@@ -69,7 +69,7 @@ pub(crate) enum Command {
     ///
     /// The cluster is added to your contexts file, and becomes the current context.
     ///
-    /// See docs/start/three-hosts.md, or docs/start/first-cluster.md for a trial on one machine.
+    /// See docs/handbook/three-hosts.md, or docs/start/first-cluster.md for a trial on one machine.
     Init(init::Init),
     /// Prepare this machine as a host of a cluster, using a join token
     ///
@@ -168,7 +168,7 @@ pub(crate) enum Command {
     ///
     /// Waits until no other host is drained and all other voters are healthy. Then transfers
     /// leadership and stops the nodes. If the other hosts are too few for a quorum, asks for
-    /// confirmation or requires --yes. See docs/guides/change/patching.md.
+    /// confirmation or requires --yes. See docs/handbook/patching.md.
     Drain(drain::Drain),
     /// Start a drained host's nodes, and wait until they have caught up
     Undrain(drain::Undrain),
@@ -195,7 +195,7 @@ pub(crate) enum Command {
     Member(member::Members),
     /// List, add or remove the etcd users of applications
     ///
-    /// A change edits the spec file and applies it. See docs/guides/setup/authentication.md.
+    /// A change edits the spec file and applies it. See docs/handbook/applications.md.
     User(user::Users),
     /// Move the cluster to new addresses after its hosts have lost the old ones
     ///
@@ -211,7 +211,7 @@ pub(crate) enum Command {
     /// Leave the cluster running under plain systemd units, without the manager
     ///
     /// Needs a healthy cluster on stock etcd. Restarts one member at a time, and resumes if it is run
-    /// again. See docs/guides/setup/eject.md.
+    /// again. See docs/handbook/leaving.md.
     Eject(eject::Eject),
     /// Remove the programs, service and keys from hosts that have left their cluster
     ///
@@ -221,7 +221,7 @@ pub(crate) enum Command {
     /// Recover from permanent loss of quorum
     ///
     /// Shows the state of each voter, which log the recovered cluster would start from, and how
-    /// much data may be lost. Then asks you to type the cluster's name. See docs/guides/repair/recover.md.
+    /// much data may be lost. Then asks you to type the cluster's name. See docs/handbook/disasters.md#most-hosts-are-lost.
     Recover(recover::Recover),
     /// Manage the control group, which the agents form among themselves
     Control(control::Control),
@@ -230,21 +230,21 @@ pub(crate) enum Command {
     /// Create, list, verify and export backups
     ///
     /// If the spec has a `[backup]` section, the agents create backups automatically. See
-    /// docs/guides/backup/backup.md.
+    /// docs/handbook/backups.md.
     Backup(backup::Backup),
     /// Restore the cluster from a backup or to a point in time
     ///
     /// Works on a running cluster and on one that has lost all its data. Shows the state that will
     /// be restored and asks you to type the cluster's name. The current data directories are
-    /// archived. See docs/guides/backup/restore.md.
+    /// archived. See docs/handbook/restore.md.
     ///
     /// With --prefix, only those keys are written back and the cluster keeps running. See
-    /// docs/guides/backup/undo.md.
+    /// docs/handbook/restore.md#undo-a-deletion.
     Restore(Box<restore::Restore>),
     /// Defragment the members to reclaim disk space
     ///
     /// Handles one member at a time, the leader last. If the space quota was exhausted, then clears
-    /// the NOSPACE alarm and tests a write on each member. See docs/guides/repair/full-quota.md.
+    /// the NOSPACE alarm and tests a write on each member. See docs/handbook/full-database.md.
     Defrag(defrag::Defrag),
     /// List or delete archived data directories
     Archives(archives::Archives),

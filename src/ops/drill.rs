@@ -206,7 +206,7 @@ fn check_kit(kit: &RebuildKit, keyring: &Keyring, report: &mut DrillReport) -> K
         ));
     });
     if spec.as_ref().is_ok_and(|loaded| loaded.spec.renewal.is_none()) {
-        warnings.push("the spec lacks `renew = true` under [tls], so new hosts have to be set up manually (docs/guides/backup/restore.md#restore-into-a-new-cluster)".to_owned());
+        warnings.push("the spec lacks `renew = true` under [tls], so new hosts have to be set up manually (docs/guides/backup/new-cluster.md)".to_owned());
     }
     if kit.ca.is_none() {
         problems.push("the rebuild kit has no CA. Run `etcd-manager backup setup URL` on the machine that has the CA".to_owned());

@@ -412,7 +412,7 @@ async fn run_restore(
         && let Ok(status) = connect::status(agent).await
         && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
     {
-        reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/guides/repair/full-quota.md)");
+        reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
     }
     if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
         warnings::account_drift(agent, reporter).await;

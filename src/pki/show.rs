@@ -195,5 +195,5 @@ fn outdated(certificate: &Certificate) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/guides/change/certificates.md"))
+    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/reference/earlier-builds.md"))
 }

@@ -376,7 +376,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Backup, "max-bytes", BACKUP_BYTES, "none",
         "Size limit for the cluster's backups in each directory. The oldest are deleted first."),
     key(Table::Space, "auto", Kind::Switch, "`false`",
-        "Whether the agents manage disk space: they defragment members, clear an exhausted space quota and keep a ballast file. See docs/guides/repair/full-quota.md."),
+        "Whether the agents manage disk space: they defragment members, clear an exhausted space quota and keep a ballast file. See docs/reference/space.md."),
     key(Table::Space, "compact-percent", PERCENT, "none",
         "With `auto`: compact old revisions when a member uses this share of its quota, regardless of `auto-compaction-retention` and maintenance windows. Revisions that deltas have not recorded are kept. Without it, the agents compact only once writes are refused."),
     key(Table::Space, "defrag-percent", PERCENT, "`45`",

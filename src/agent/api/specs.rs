@@ -97,7 +97,7 @@ fn check_not_ejected(state: &ControlState, spec: &ClusterSpec) -> Result<(), Sta
     let mut dirs = spec.nodes.iter().map(|node| &node.data_dir);
     if state.is_ejected() && dirs.any(|dir| host::ejected::unit_of(dir).is_some()) {
         return Err(precondition(
-            "cannot plan: the cluster was ejected. To remove the agents or manage it again, see docs/guides/setup/eject.md",
+            "cannot plan: the cluster was ejected. To remove the agents or manage it again, see docs/handbook/leaving.md",
         ));
     }
     Ok(())

@@ -174,7 +174,7 @@ fn store_warnings(subject: &Subject, file: &Path, selection: &Selection) -> Vec<
     let soon = humantime::format_rfc3339_seconds(subject.clock.wall() + EXPIRY_NOTICE);
     let soon = Expiry::At(soon.to_string());
     if let Some(expiry) = selection.expiry().filter(|it| **it < soon) {
-        let remedy = "install long-lived credentials (docs/guides/backup/backup.md#the-hosts-secrets), unless another program renews this file";
+        let remedy = "install long-lived credentials (docs/guides/backup/destinations.md#the-hosts-secrets), unless another program renews this file";
         findings.push(Finding::warning(Check::Backups, expiry.warning(file), remedy));
     }
     findings

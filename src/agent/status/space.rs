@@ -69,7 +69,7 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         let then = if is_automatic {
             "The agents are trying to free space; see `etcd-manager events`".to_owned()
         } else {
-            format!("Run `etcd-manager {command}` (docs/guides/repair/full-quota.md)")
+            format!("Run `etcd-manager {command}` (docs/handbook/full-database.md)")
         };
         let text = format!("{cause}, so the cluster rejects writes");
         Some(Problem::of_cluster(ProblemCode::QuotaFull, text).advising(format!("{then}. {USAGE}")))
@@ -96,7 +96,7 @@ fn near(members: &[MemberReport]) -> Option<Problem> {
         let [bytes, quota, in_use] = [bytes, quota, in_use].map(shown_bytes);
         let text = format!("the database is {bytes} of its {quota} quota ({in_use} in use). Writes fail at the quota");
         Problem::of_node(ProblemCode::QuotaNearlyFull, &member.name, text)
-            .advising(format!("{remedy}. {USAGE} (docs/guides/repair/full-quota.md)"))
+            .advising(format!("{remedy}. {USAGE} (docs/handbook/full-database.md)"))
     })
 }
 
@@ -108,7 +108,7 @@ fn soon(members: &[MemberReport]) -> Option<Problem> {
         let left = if days > 1 { format!("{days} days") } else { format!("{hours} hours") };
         let text = format!("at the last day's growth rate, the space quota will be full in {left}");
         Problem::of_node(ProblemCode::QuotaNearlyFull, &member.name, text)
-            .advising(format!("{USAGE} (docs/guides/repair/full-quota.md)"))
+            .advising(format!("{USAGE} (docs/handbook/full-database.md)"))
     })
 }
 

@@ -116,7 +116,7 @@ impl PkiLocation {
 
     /// Refuses a command that must be able to resume without the stored CA.
     pub(crate) fn require_key(&self) -> Result<(), Failure> {
-        let text = "this command needs the CA's key on this machine\nRun it on the machine that has the CA, or follow docs/guides/setup/colleagues.md#take-over-the-ca";
+        let text = "this command needs the CA's key on this machine\nRun it on the machine that has the CA, or follow docs/handbook/colleagues.md#take-over-the-ca";
         if is_keyless(&self.dir) { Err(Failure::new(REFUSED, text)) } else { Ok(()) }
     }
 

@@ -92,7 +92,7 @@ fn remaining_access(name: &str, spec: &ClusterSpec) -> String {
     let keys =
         if send::is_enabled(spec) { "the offline key or the CA's key" } else { "the CA's key" };
     lines.push(format!(
-        "{keys}, which can issue new certificates: follow docs/guides/setup/colleagues.md#replace-the-ca-and-the-backup-keys"
+        "{keys}, which can issue new certificates: follow docs/handbook/colleagues.md#rotate-the-ca-and-the-backup-keys"
     ));
     lines.join("\n  ")
 }

@@ -56,7 +56,7 @@ pub(crate) enum BackupVerb {
     ///
     /// Writes offline.key, adds the destination and the keys to the spec, applies it and takes a
     /// backup. The spec and the encrypted CA are then stored with the backups. See
-    /// docs/guides/backup/backup.md
+    /// docs/handbook/backups.md
     Setup(Box<setup::SetupArgs>),
     /// Create a backup now, in the directories and object stores that the spec names
     ///
@@ -68,7 +68,7 @@ pub(crate) enum BackupVerb {
     /// Show what changed between two points, to find the moment of a mistake
     ///
     /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
-    /// never printed. See docs/guides/backup/undo.md
+    /// never printed. See docs/handbook/restore.md#undo-a-deletion
     Diff(Diff),
     /// Show what fills the space quota, by prefix
     ///
@@ -83,7 +83,7 @@ pub(crate) enum BackupVerb {
     /// the state that the cluster had.
     ///
     /// With --from, runs a drill on this machine instead: restores the latest state into a temporary
-    /// member, and checks the files that a rebuild needs. See docs/guides/backup/drill.md
+    /// member, and checks the files that a rebuild needs. See docs/handbook/backups.md#run-a-drill
     Verify(Verify),
     /// Export a backup or a point in time as an `etcdctl snapshot save` file
     ///

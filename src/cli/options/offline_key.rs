@@ -30,7 +30,7 @@ fn add(command: Command) -> Command {
         return command
             .mut_subcommands(|it| if EXCEPTIONS.contains(&it.get_name()) { it } else { add(it) });
     }
-    let help = "Use the CA that the cluster stores, and decrypt it in memory with this key (docs/guides/setup/colleagues.md)";
+    let help = "Use the CA that the cluster stores, and decrypt it in memory with this key (docs/handbook/colleagues.md)";
     let option = Arg::new(ID).long(ID).value_name("FILE").value_parser(value_parser!(PathBuf));
     command.arg(option.env("ETCD_MANAGER_OFFLINE_KEY").hide_env_values(true).help(help))
 }

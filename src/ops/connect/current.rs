@@ -98,7 +98,7 @@ pub(super) fn no_cluster(file: &Path) -> Failure {
     let advice = "This machine has no agent and no current context. To use a running cluster, \
                   pass `--agent HOST` or run `etcd-manager context add --agent HOST`. To select \
                   a saved context, run `etcd-manager context use NAME`. To replace a lost \
-                  workstation, see docs/guides/repair/disasters.md.\n\
+                  workstation, see docs/handbook/disasters.md.\n\
                   For an etcd that is not managed, pass `--endpoints URLS` to status, doctor, \
                   backup create, backup usage or restore --prefix (docs/start/any-etcd.md), or \
                   take it over with `etcd-manager adopt`.";

@@ -9,7 +9,7 @@ use tokio::process::Command;
 use crate::{host_files, provision::enrol::tokens::shown};
 
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-const GUIDE: &str = "docs/guides/setup/colleagues.md";
+const GUIDE: &str = "docs/pki.md#keep-secrets-out-of-git";
 
 pub(super) async fn check(spec: &ClusterSpec) -> Vec<Finding> {
     if !pki::gitignore::is_in_repository(&spec.source) {

@@ -29,7 +29,7 @@ pub fn refusal(spec: &ClusterSpec) -> Result<Option<Failure>, Failure> {
     let marker = Ledger::find(spec)?.map(|ledger| ledger.pki.join(MARKER));
     Ok(marker.filter(|file| file.exists()).map(|file| {
         let text = format!(
-            "cluster {0} has existed, but its hosts have no record of it, so this would create an EMPTY cluster; the spec was not applied. To rebuild it from its backups on empty hosts, run `etcd-manager init {0} HOST... --from URL --key-file FILE` in an empty directory (docs/guides/repair/disasters.md). To start again without data, delete {1}",
+            "cluster {0} has existed, but its hosts have no record of it, so this would create an EMPTY cluster; the spec was not applied. To rebuild it from its backups on empty hosts, run `etcd-manager init {0} HOST... --from URL --key-file FILE` in an empty directory (docs/handbook/disasters.md). To start again without data, delete {1}",
             spec.name,
             shown(&file)
         );

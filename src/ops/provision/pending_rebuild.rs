@@ -111,7 +111,7 @@ pub(super) fn check_hosts<'a>(
         return Ok(());
     }
     let text = format!(
-        "no host was changed: a rebuild needs empty hosts, but an earlier agent is installed on {}. Its data may be newer than the backups; to use it, see docs/guides/repair/disasters.md. Otherwise reinstall the machine, then run the same command again",
+        "no host was changed: a rebuild needs empty hosts, but an earlier agent is installed on {}. Its data may be newer than the backups; to use it, see docs/handbook/disasters.md. Otherwise reinstall the machine, then run the same command again",
         old.join(", ")
     );
     Err(Failure::new(REFUSED, text))

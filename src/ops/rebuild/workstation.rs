@@ -41,11 +41,11 @@ enum Refusal {
     )]
     OtherCluster { found: String, expected: String },
     #[error(
-        "the backups do not include the CA that the cluster trusts. Put your copy of the CA's directory at {0}, and run the command again. Without the CA, only the data can be restored (docs/guides/backup/restore.md#restore-into-a-new-cluster)"
+        "the backups do not include the CA that the cluster trusts. Put your copy of the CA's directory at {0}, and run the command again. Without the CA, only the data can be restored (docs/guides/backup/new-cluster.md)"
     )]
     NoAuthority(String),
     #[error(
-        "the stored spec lacks `renew = true` under [tls], so new hosts cannot be enrolled. Run this command without hosts to recover the spec, then follow docs/guides/backup/restore.md#restore-into-a-new-cluster"
+        "the stored spec lacks `renew = true` under [tls], so new hosts cannot be enrolled. Run this command without hosts to recover the spec, then follow docs/guides/backup/new-cluster.md"
     )]
     NoEnrolment,
     #[error(

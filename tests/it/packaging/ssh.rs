@@ -15,7 +15,7 @@ use crate::{
     packaging::manual::blocks,
 };
 
-const TUTORIAL: &str = include_str!("../../../docs/start/three-hosts.md");
+const TUTORIAL: &str = include_str!("../../../docs/handbook/three-hosts.md");
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 

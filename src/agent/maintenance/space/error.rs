@@ -61,7 +61,7 @@ pub(super) enum SpaceError {
 /// A database that is still too large after defragmentation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "the database of {member} is {}, and `quota-backend-bytes` is {}. {} (docs/guides/repair/full-quota.md)",
+    "the database of {member} is {}, and `quota-backend-bytes` is {}. {} (docs/handbook/full-database.md)",
     shown_bytes(*bytes), shown_bytes(*quota), self.remedy()
 )]
 pub(super) struct QuotaFull {

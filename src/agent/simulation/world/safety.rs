@@ -1,4 +1,4 @@
-//! Checks the agents' actions against the true state (docs/invariants.md). No check uses the
+//! Checks the agents' actions against the true state (docs/internals/invariants.md). No check uses the
 //! planner or the admission table.
 
 use base::MemberId;

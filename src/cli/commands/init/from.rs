@@ -104,5 +104,5 @@ async fn check_cluster(loaded: &Loaded, environment: &Environment, ui: &mut Ui) 
             spec.name
         ));
     }
-    ui.error("warning: no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/guides/repair/rebuild.md instead");
+    ui.error("warning: no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/handbook/disasters.md#all-hosts-are-lost instead");
 }

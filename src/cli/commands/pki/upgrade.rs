@@ -123,7 +123,7 @@ async fn check(agents: &Agents, desired: &Loaded) -> Result<(), Failure> {
                 // The agent's message would quote a line that the operator has not written.
                 let text = format!(
                     "the agent on {host} is too old; nothing was changed. Upgrade all agents first \
-                     (docs/start/install.md)"
+                     (docs/handbook/upgrades.md)"
                 );
                 return Err(Failure::new(REFUSED, text));
             }

@@ -371,7 +371,7 @@ fn not_lost(node: &str, lost: &Lost, plan: &Plan) -> Option<String> {
             return format!("{node} is not lost: its host responds, and the cluster has a quorum. Run `etcd-manager status` for the next step");
         }
         format!(
-            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`. {MAY_SERVE}. If the host was reinstalled, see docs/guides/repair/recover.md",
+            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`. {MAY_SERVE}. If the host was reinstalled, see docs/reference/recovery.md#special-cases",
             voter.reason
         )
     })

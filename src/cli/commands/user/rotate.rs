@@ -101,7 +101,7 @@ pub(super) async fn run(
             || Credentials::find(spec, user, how, environment)?.are_personal()
         {
             let text = format!(
-                "cannot rotate {user}: its certificate is a person's, for the agents\nTo renew or revoke it, see docs/guides/change/certificates.md"
+                "cannot rotate {user}: its certificate is a person's, for the agents\nTo renew or revoke it, see docs/handbook/certificates.md"
             );
             return Err(Failure::new(REFUSED, text));
         }

@@ -63,7 +63,7 @@ pub(super) fn select<'a>(survey: &Survey, all: &'a [Programs]) -> Result<&'a Pro
     if let Some(programs) = native().find(|programs| programs.glibc <= *glibc) {
         return Ok(programs);
     }
-    let advice = "Pass `--programs DIR` with a build for this host (docs/start/install.md)";
+    let advice = "Pass `--programs DIR` with a build for this host (docs/handbook/install.md)";
     let Some(needed) = native().filter_map(|programs| programs.glibc).min() else {
         let have: Vec<&str> = all.iter().map(|programs| programs.machine).collect();
         let have = have.join(" and ");

@@ -13,7 +13,7 @@ use crate::{
 
 const SCRIPT: &str = r#"
 etcd-manager help "$1" </dev/null >/dev/null 2>&1 || {
-    echo "its etcd-manager is missing or has no $1 command. Upgrade it (docs/start/install.md)" >&2
+    echo "its etcd-manager is missing or has no $1 command. Upgrade it (docs/handbook/upgrades.md)" >&2
     exit 1
 }
 exec etcd-manager "$@""#;

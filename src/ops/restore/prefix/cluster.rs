@@ -84,7 +84,7 @@ impl Cluster {
         let (lineage, applied_spec) =
             (connect::lineage(&mut agent).await?, connect::applied_spec(&mut agent, "").await?);
         let (Some(id), Some(lineage), Some(applied_spec)) = (id, lineage, applied_spec) else {
-            let text = "this command needs a running cluster; nothing was written. Check `etcd-manager status`. To rebuild a lost cluster, restore a whole backup (docs/guides/backup/restore.md).";
+            let text = "this command needs a running cluster; nothing was written. Check `etcd-manager status`. To rebuild a lost cluster, restore a whole backup (docs/handbook/restore.md).";
             return Err(Failure::new(REFUSED, text));
         };
         let spec = spec::parse(applied_spec.source.as_ref(), &applied_spec.text)?.spec;

@@ -19,7 +19,7 @@ pub(crate) enum WriteError {
     #[error("cannot write to the cluster: {0}. Check `etcd-manager status`")]
     Cluster(#[from] ClusterError),
     #[error(
-        "the space quota is exhausted. Free space with `etcd-manager defrag --compact` (docs/guides/repair/full-quota.md)"
+        "the space quota is exhausted. Free space with `etcd-manager defrag --compact` (docs/handbook/full-database.md)"
     )]
     NoSpace,
     #[error("cannot read the plan from its temporary file: {0}")]

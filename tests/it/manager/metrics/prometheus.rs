@@ -52,7 +52,7 @@ pub(super) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Follows docs/guides/monitor/monitoring.md. Only the intervals and the rules' delays are shortened;
+    /// Follows docs/handbook/monitoring.md. Only the intervals and the rules' delays are shortened;
     /// `alerts_test.yml` checks the real delays.
     #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(super) fn start(hosts: &Hosts) -> Result<Self> {

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use super::{APPLY, THREE, backups::NO_BALLAST, site::Site};
 use crate::harness::{ctl::Said, hosts::OPERATOR, note};
 
-const PAGE: &str = include_str!("../../../../docs/guides/setup/team.md");
+const PAGE: &str = include_str!("../../../../docs/handbook/git-and-ci.md");
 const AUTHOR: &str = "export GIT_AUTHOR_NAME=test GIT_COMMITTER_NAME=test EMAIL=test@example.com";
 const PUSH: &str = "git commit -qam edit && git pull -q --rebase && git push -q";
 const REFUSED: i32 = 5;
