@@ -4,9 +4,11 @@
 use std::{
     fmt,
     io::{self, BufWriter, Cursor, Read, Write},
+    ops::Range,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::{
     Message,
     encoding::{WireType, encode_key, encode_varint, message},
@@ -21,7 +23,7 @@ use crate::{
     delta::{Delta, DeltaId, PARTS_FIELD, Position, revision_of, see},
     delta_stream::{DeltaStream, Item},
     id::BackupId,
-    packing::{Hashed, LEVEL},
+    packing::Hashed,
 };
 
 /// The field number of `events` in `backuppb::Part`.
@@ -29,6 +31,32 @@ const EVENTS_FIELD: u32 = 2;
 /// The capacity of a buffer for compressed events. Only written pages use memory. glibc maps a block above 32 MiB separately, and
 /// returns it to the system when it is freed; smaller blocks may stay with the process.
 const RESERVED_BYTES: usize = 33 << 20;
+/// Every host compresses every write, so deltas use a faster zstd level than snapshots. They keep its
+/// window of 2 MiB, which finds the previous version of a large value.
+const LEVEL: i32 = 2;
+const WINDOW_LOG: u32 = 21;
+/// The sizes of deltas under a heavy load. Their buffer is reused, because new pages are expensive.
+const REUSED_BYTES: Range<usize> = 4 << 20..16 << 20;
+
+static SPARE_BUFFER: Mutex<Option<Vec<u8>>> = Mutex::new(None);
+
+/// The content of a new delta.
+struct Buffer(Vec<u8>);
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        if REUSED_BYTES.contains(&self.0.len()) {
+            self.0.clear();
+            *SPARE_BUFFER.lock() = Some(std::mem::take(&mut self.0));
+        }
+    }
+}
 
 /// A verified delta in its stored form, without encryption. Cheap to clone.
 #[derive(Clone)]
@@ -259,7 +287,7 @@ impl FileWriter {
     fn finish(mut self) -> io::Result<(u64, Bytes)> {
         let digest = self.0.digest();
         self.0.write_all(&digest)?;
-        Ok((self.0.bytes, self.0.inner.finish()?.into()))
+        Ok((self.0.bytes, Bytes::from_owner(Buffer(self.0.inner.finish()?))))
     }
 }
 
@@ -270,14 +298,27 @@ impl fmt::Debug for Packer {
 }
 
 fn encoder() -> io::Result<Encoder<'static, Vec<u8>>> {
-    Encoder::new(Vec::with_capacity(RESERVED_BYTES), LEVEL)
+    let buffer = SPARE_BUFFER.lock().take().unwrap_or_else(|| Vec::with_capacity(RESERVED_BYTES));
+    let mut encoder = Encoder::new(buffer, LEVEL)?;
+    encoder.window_log(WINDOW_LOG)?;
+    Ok(encoder)
 }
 
 #[cfg(test)]
 mod tests {
     use disk::sim::SimDisk;
 
+    use super::*;
     use crate::fixture::{history, recorded};
+
+    #[test]
+    fn a_reused_buffer_holds_only_the_next_delta() {
+        let events = history(&[vec![(1, 1, false)]]).concat();
+        let parts = vec![Part { events, ..Part::default() }];
+        let delta = Delta { after: Position { revision: 1, puts: 0 }, parts };
+        drop(Buffer(vec![7; REUSED_BYTES.start]));
+        assert_eq!(zstd::decode_all(delta.pack(1).unwrap().content()).unwrap(), delta.encode());
+    }
 
     #[test]
     fn every_slice_has_the_name_and_bytes_of_the_decoded_slice() {
