@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use base::limits;
+use crossbeam_channel::Select;
 use state::Machine;
 use tokio::sync::watch;
 
@@ -42,11 +43,18 @@ impl Watches {
 
 /// The delivery thread.
 pub(super) fn run(server: &Arc<Server>) {
+    // A selection sleeps at once. `recv` first spins, while the client workers need the core.
+    let (mut select, wakes) = (Select::new(), server.watches().wakes());
+    select.recv(wakes);
     while server.stop.borrow().is_none() {
         match server.watches().run_round() {
             Ok(true) => {}
             // A timeout is harmless, because an idle round is cheap.
-            Ok(false) => server.watches().wakes().recv_timeout(CHECK_INTERVAL).unwrap_or_default(),
+            Ok(false) => {
+                if let Ok(ready) = select.select_timeout(CHECK_INTERVAL) {
+                    ready.recv(wakes).unwrap_or_default();
+                }
+            }
             // The store is closed during shutdown, so errors are expected.
             Err(_) if server.stop.borrow().is_some() => {}
             Err(error) => {
