@@ -100,9 +100,8 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTa
 
 async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarget) -> HostFacts {
     let both = |node: Node| (node.state.borrow().clone(), node.probe.borrow().clone());
-    let nodes = host.nodes().into_iter().map(|(name, node)| (name, both(node)));
-    let state = host.control.state();
-    let nodes: BTreeMap<String, (NodeState, Probe)> = nodes.collect();
+    let (nodes, state) = (host.nodes().into_iter(), host.control.state());
+    let nodes = BTreeMap::from_iter(nodes.map(|(name, node)| (name, both(node))));
     let inspected = nodes.iter().filter_map(|(name, (process, _))| {
         let paths = node_paths(&*host.settings.disk, name, Some(process), spec, &state)?;
         // An inspection spawns a process, so never run one on a path from a draft.
@@ -279,8 +278,7 @@ fn hide(facts: &mut HostFacts, spec: &ClusterSpec, allow: Option<&Allow>) {
 }
 
 async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
-    let nodes = &sources.nodes;
-    let mut observed = Vec::new();
+    let (nodes, mut observed) = (&sources.nodes, Vec::new());
     for (name, (process, probe)) in nodes {
         let paths = node_paths(sources.disk, name, Some(process), spec, sources.state);
         let data_dir = supervised_dir_fact(sources.disk, paths.clone(), process, probe);
