@@ -38,6 +38,8 @@ enum Turn {
     /// Refused unless the operator accepts an interruption.
     Interrupts,
     Failed(String),
+    /// The host is no longer drained, but this node cannot start.
+    LacksData(String),
 }
 
 struct Attempts {
@@ -117,6 +119,7 @@ impl Attempts {
                     return progress.refuse(DRAIN_INTERRUPTS_CODE, cannot(&why)).await;
                 }
                 Ok(Turn::Failed(why)) => break (Outcome::Failed, cannot(&why)),
+                Ok(Turn::LacksData(node)) => break (Outcome::Failed, lacks_data(&target, &node)),
                 Ok(Turn::Wait(why)) => why,
                 Err(error) if error.is_fatal() || matches!(error, ControlError::NotYet { .. }) => {
                     break commit_failure(&error);
@@ -314,10 +317,7 @@ impl Attempts {
             || state.deferred.is_some();
         let lost = &lost_alongside_a_quorum(&survey.observation) & &target.nodes;
         if let Some(node) = lost.first().filter(|_| !may_be_repaired) {
-            let text = format!(
-                "{node} has no usable data. Mount its disk, or run `etcd-manager apply` to replace it"
-            );
-            return Ok(Turn::Failed(text));
+            return Ok(Turn::LacksData(node.clone()));
         }
         Ok(match decide::check_returned(state, &target.nodes, &survey) {
             Err(obstacle) => Turn::Wait(obstacle.to_string()),
@@ -345,6 +345,13 @@ fn drained(drain: &Drain) -> String {
         "{} is drained until {reboot}you run `etcd-manager {}`",
         drain.holder(),
         drain.undrain()
+    )
+}
+
+fn lacks_data(target: &Drain, node: &str) -> String {
+    format!(
+        "{} is not drained now, but {node} has no usable data, so other drains must wait\nMount its disk, or run `etcd-manager apply` to replace it",
+        target.holder()
     )
 }
 
@@ -379,6 +386,12 @@ fn why_cancelled(state: &ControlState, drain: &Drain) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lost_data_is_not_reported_as_a_drain_that_continues() {
+        let text = lacks_data(&Drain { host: "h3".to_owned(), ..Drain::default() }, "n3");
+        assert!(text.starts_with("h3 is not drained now, but n3"), "{text}");
+    }
 
     #[test]
     fn undraining_the_wrong_host_names_the_holder() {

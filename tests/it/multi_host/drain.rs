@@ -185,6 +185,19 @@ fn soak_a_drained_host_that_is_reinstalled_rejoins() -> Result<()> {
 }
 
 #[test]
+fn soak_replacing_the_member_of_a_reinstalled_host_ends_its_drain() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::with(""))?;
+    put(&hosts, 15, 0..KEYS)?;
+    expect(&hosts, 17, "drain", 0)?;
+    hosts.erase(17)?;
+    hosts.leader()?;
+    hosts.join(17, Build::This)?;
+    hosts.succeed(&["member", "replace", "n3", "--yes", "--timeout", "90s"])?;
+    await_undrained(&hosts)?;
+    check_kept(&hosts, 17, KEYS).map(drop)
+}
+
+#[test]
 fn soak_a_drained_member_is_started_so_that_another_can_be_replaced_r5() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(AUTOMATIC))?;
     let before = hosts.await_converged(15)?;
