@@ -309,7 +309,7 @@ pub(crate) async fn dispatch(
         Command::Eject(it) => Box::pin(eject::run(&it, environment, ui)).await,
         Command::Uninstall(it) => Box::pin(uninstall::run(it, environment, ui)).await,
         Command::Recover(it) => recover::run(&it, environment, ui).await,
-        Command::Control(it) => control::run(&it, ui).await,
+        Command::Control(it) => Box::pin(control::run(&it, environment, ui)).await,
         Command::Report(it) => report::run(&it, ui).await,
         Command::Backup(it) => backup::run(&it, environment, ui).await,
         Command::Restore(it) => Box::pin(restore::run(*it, environment, ui)).await,

@@ -7,12 +7,18 @@ use clap::{Args, Subcommand};
 use ops::{
     connect,
     control_group::Group,
+    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
+    provision::{
+        enrol,
+        ssh::{self, Setup},
+    },
     reporter::{Output, Reporter},
 };
+use spec::ClusterSpec;
 
 use crate::{
-    options::{self, AgentArgs, SpecArgument, output_format, parsed::Parsed},
+    options::{self, AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
     ui::Ui,
 };
 
@@ -32,7 +38,7 @@ pub(crate) enum ControlCommand {
     ///
     /// The agents need a majority to make decisions. If most have lost their state directories or
     /// hosts, the agent with the newest records starts a new group and the other reachable agents
-    /// join it. Nodes keep running.
+    /// join it. Nodes keep running. Without --confirm-lost, reinstalled hosts are enrolled first.
     ///
     /// If `status` reports a split control group, this command makes the local group join the newer
     /// one.
@@ -46,11 +52,11 @@ pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
     /// Show which agents answer and what would happen, and change nothing
-    #[arg(long)]
+    #[arg(long, conflicts_with = "ssh")]
     pub(crate) dry_run: bool,
     /// Confirm that this host is permanently off and will be wiped before it boots again.
     /// Repeatable. Refused if the host answers
-    #[arg(long, value_name = "HOST", num_args = 1..)]
+    #[arg(long, value_name = "HOST", num_args = 1.., conflicts_with = "ssh")]
     pub(crate) confirm_lost: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long, conflicts_with = "dry_run")]
@@ -62,20 +68,33 @@ pub(crate) struct Recover {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
+    ssh: Parsed<SshArgs>,
+    #[command(flatten)]
     pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(arguments: &Control, ui: &mut Ui) -> Result<Outcome, Failure> {
+pub(crate) async fn run(
+    arguments: &Control,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     match &arguments.command {
-        ControlCommand::Recover(arguments) => recover(arguments, ui).await,
+        ControlCommand::Recover(arguments) => recover(arguments, environment, ui).await,
     }
 }
 
-async fn recover(arguments: &Recover, ui: &mut Ui) -> Result<Outcome, Failure> {
+async fn recover(
+    arguments: &Recover,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let mut file = arguments.spec.file();
     let lost = options::split_names(&arguments.confirm_lost, &mut file);
     let spec =
         Box::pin(connect::current_spec_despite_errors(&file, &arguments.agent_options)).await?;
+    if lost.is_empty() && !arguments.dry_run {
+        Box::pin(enrol_reinstalled(&spec, arguments, environment, ui)).await?;
+    }
     let group = Group::inspect(&spec, &lost, &arguments.agent_options).await?;
     let found = &group.found;
     match arguments.output {
@@ -126,6 +145,29 @@ async fn recover(arguments: &Recover, ui: &mut Ui) -> Result<Outcome, Failure> {
         "the control group is recovered; if the etcd cluster itself has no quorum, run `etcd-manager recover`",
     );
     Ok(Outcome::Done)
+}
+
+/// Enrols reinstalled hosts, so that their agents can report the loss of their state.
+async fn enrol_reinstalled(
+    spec: &ClusterSpec,
+    arguments: &Recover,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    let agent_options = &arguments.agent_options;
+    let setup = Setup::new(spec, &arguments.ssh, agent_options, arguments.output);
+    let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
+    let waiting = Box::pin(enrol::waiting(spec, agent_options, environment)).await;
+    let has_waiting = waiting.is_ok_and(|hosts| !hosts.is_empty());
+    if has_waiting
+        && let Err(failure) = Box::pin(enrol::complete(spec, agent_options, environment, ui)).await
+    {
+        // The agents decide whether the recovery needs that host.
+        ui.error(&format!("warning: {}", failure.text));
+    } else if has_waiting || prepared.has_work() {
+        ui.error("the hosts are set up, and stay so even if the recovery does not proceed");
+    }
+    Ok(())
 }
 
 fn announce(lost: &[String], ui: &mut Ui) {

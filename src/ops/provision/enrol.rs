@@ -6,8 +6,9 @@ pub mod ledger;
 mod revoked;
 pub mod tokens;
 
+pub use self::complete::waiting;
+pub(crate) use self::tokens::token_for;
 pub use self::{
     complete::complete,
     tokens::{check_can_enrol, invite},
 };
-pub(crate) use self::{complete::waiting, tokens::token_for};

@@ -196,6 +196,25 @@ fn init_resumes_and_overwrites_nothing() -> Result<()> {
 }
 
 #[test]
+fn soak_a_reinstalled_majority_is_recovered_without_a_failing_step() -> Result<()> {
+    let site = Site::new(3)?;
+    site.init(THREE)?;
+    for machine in 15..=17 {
+        site.join(0, machine)?;
+    }
+    site.expect(0, OPERATOR, APPLY)?;
+    for machine in [15, 16] {
+        site.reinstall(machine)?;
+        site.expect(0, OPERATOR, &format!("etcd-manager token 10.0.34.{machine}"))?;
+        site.join(0, machine)?;
+    }
+    site.expect(0, OPERATOR, "etcd-manager control recover --yes")?;
+    site.expect(0, OPERATOR, "etcd-manager recover --trust-records --yes --accept-loss any")?;
+    site.await_healthy(3)?;
+    Ok(())
+}
+
+#[test]
 fn soak_hosts_are_reinstalled_added_removed_and_added_again() -> Result<()> {
     let site = Site::new(4)?;
     site.init(THREE)?;

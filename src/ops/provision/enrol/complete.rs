@@ -136,7 +136,7 @@ pub async fn complete(
 }
 
 /// The hosts of the spec that have an open token and wait for [`complete`]. Changes nothing.
-pub(crate) async fn waiting<'a>(
+pub async fn waiting<'a>(
     spec: &'a ClusterSpec,
     agent_options: &AgentOptions,
     environment: &Environment,
