@@ -319,10 +319,14 @@ joined() {
     wipe 3; start 3
     expect 0 token 10.0.0.3
     join_host 3
-    expect 5 apply; mentions EMPTY
-    rm "$home/pki/enrolment/@created.json"
-    sed -i '/^\[auth\]/,$d' "$home/cluster.toml"
+    expect 5 apply; mentions EMPTY; mentions 'context remove prod'
+    wipe 3; start 3
+    expect 0 context remove prod
+    mkdir "$work/lost"; mv "$home"/{cluster.toml,pki,offline.key} "$work/lost"
+    expect 0 init prod 10.0.0.3 --auth --backup-to s3://acme/etcd-2 --credentials-file store.env
+    join_host 3
     expect 0 apply
+    back_up
 }
 
 # unusable TEXT OPTION...: the drill and the rebuild both fail with this text, and the rebuild writes nothing.
