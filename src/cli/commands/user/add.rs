@@ -40,8 +40,8 @@ pub(super) struct Add {
     /// Implied if certificates do not name users in this cluster
     #[arg(long)]
     password: bool,
-    /// Replace the password in etcd with the one in the user's directory, or with a new one if there
-    /// is none. Clients with the old one lose access at once; `user rotate` avoids that
+    /// Set the password in etcd to the one in the user's directory; generate one only if there is
+    /// none. Clients with another one lose access at once. For a new password, use `user rotate`
     #[arg(long, conflicts_with = "no_apply")]
     reset_password: bool,
     /// Directory of the credentials on the application's machine, for the connection settings
@@ -133,7 +133,7 @@ pub(super) async fn create(
     }
     if reset_password {
         ui.error(&if had_password {
-            format!("{name} has the password from its existing file")
+            format!("{name} has the password from its existing file; no new one was generated")
         } else {
             format!("{name} has a new password; clients with the old one are now rejected")
         });
