@@ -452,7 +452,9 @@ fn archive_former_member(
         }
         None => "its agent does not answer",
     };
-    let text = format!("its old data is archived only if its host answers soon ({unknown})");
+    let text = format!(
+        "giving its old host a moment to answer, then continuing without archiving its data ({unknown})"
+    );
     let mut note = change_waits(Some(node), text);
     "wait. Without an answer, the data stays there and the node may keep running"
         .clone_into(&mut note.remedy);

@@ -26,7 +26,7 @@ pub(crate) fn destructive(current: &ClusterSpec, next: &ClusterSpec, plan: &Plan
     let mut found = Vec::new();
     for node in removed(current, next, plan) {
         let verb = if next.node(&node).is_some() { "replaces" } else { "removes" };
-        let text = format!("{verb} member {node} and archives its data");
+        let text = format!("{verb} member {node}, and archives its data if its host answers");
         found.push(loss(format!("node.{node}"), text));
     }
     found.extend(plan.account_changes().filter_map(lost_access));

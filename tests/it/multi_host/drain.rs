@@ -158,7 +158,9 @@ fn soak_the_member_of_a_lost_drained_host_moves_to_a_new_host() -> Result<()> {
     expect(&hosts, 17, "drain --until-reboot", 0)?;
     hosts.erase(17)?;
     hosts.leader()?;
-    hosts.succeed(&[
+    let plan = hosts.succeed(&["member", "move", "n3", "--host", &hosts.host(18), "--dry-run"])?;
+    ensure!(plan.contains("archives its data if its host answers"), "{plan}");
+    let moved = hosts.run(&[
         "member",
         "move",
         "n3",
@@ -168,6 +170,7 @@ fn soak_the_member_of_a_lost_drained_host_moves_to_a_new_host() -> Result<()> {
         "--timeout",
         "90s",
     ])?;
+    ensure!(moved.code == 0 && !moved.out.contains("cannot determine"), "{moved:?}");
     await_undrained(&hosts)?;
     check_kept(&hosts, 18, KEYS).map(drop)
 }
