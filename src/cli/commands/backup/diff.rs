@@ -113,6 +113,8 @@ struct Comparison<'a> {
     prefix: &'a [u8],
     since: ExactState<'a>,
     until: ExactState<'a>,
+    /// Whether `--since` is a time before the earliest recorded state.
+    starts_later: bool,
 }
 
 pub(crate) async fn diff(
@@ -125,12 +127,15 @@ pub(crate) async fn diff(
     let running = Box::pin(running_cluster(arguments, spec.as_ref())).await;
     let cluster_backups = list_cluster_backups(&arguments.source, environment, reporter).await?;
     let mut comparison = Comparison::locate(arguments, &cluster_backups, environment.clock.wall())?;
-    let Comparison { since, until, prefix, .. } = &mut comparison;
+    let Comparison { since, until, prefix, starts_later, .. } = &mut comparison;
     let scratch = read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
     reporter.start_progress(arguments.output);
     let mut old = since.read(prefix, &scratch, reporter).map_err(|it| for_option("--since", it))?;
     let mut new = until.read(prefix, &scratch, reporter).map_err(|it| for_option("--until", it))?;
     print::range(since, until, prefix, reporter);
+    if *starts_later {
+        reporter.note("The backups do not reach back to --since, so this starts at the earliest recorded state.");
+    }
     let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
     if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
         reporter.note(&format!(
@@ -215,8 +220,16 @@ impl<'a> Comparison<'a> {
                 .map_err(|it| if point.is_some() { for_option(option, it) } else { it })
         };
         let until = locate("--until", arguments.until)?;
-        let since =
-            locate("--since", arguments.since.or_else(|| default_start(cluster_backups, &until)))?;
+        let start = arguments.since.or_else(|| default_start(cluster_backups, &until));
+        let (since, starts_later) = match locate("--since", start) {
+            Ok(since) => (since, false),
+            Err(failure) => {
+                let at = start.and_then(|point| point.selection(now).at);
+                let earliest =
+                    at.and_then(|at| earliest_after(cluster_backups, at)).ok_or(failure)?;
+                (locate("--since", Some(earliest))?, true)
+            }
+        };
         if (since.epoch, since.revision) > (until.epoch, until.revision) {
             let (since, until) = (since.describe(), until.describe());
             let text = format!(
@@ -225,7 +238,7 @@ impl<'a> Comparison<'a> {
             return Err(Failure::new(USAGE, text));
         }
         let prefix = arguments.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
-        Ok(Self { arguments, cluster_backups, prefix, since, until })
+        Ok(Self { arguments, cluster_backups, prefix, since, until, starts_later })
     }
 
     fn list_revisions(&self, reporter: &mut dyn Reporter) -> History {
@@ -316,6 +329,12 @@ fn default_start(cluster_backups: &ClusterBackups, until: &ExactState<'_>) -> Op
         backups.filter(|id| id.epoch == until.epoch && id.revision <= until.revision).collect();
     let is_old = |id: &&BackupId| Some(base::unix_ms(id.taken() + DEFAULT_PERIOD)) <= until.at_ms;
     earlier.iter().filter(is_old).max().or_else(|| earlier.iter().min()).copied().map(Point::Backup)
+}
+
+/// The earliest backup, if it was taken after this time.
+fn earliest_after(cluster_backups: &ClusterBackups, at: SystemTime) -> Option<Point> {
+    let backups = cluster_backups.catalog.routes().into_iter().map(|route| route.manifest.id);
+    backups.min().filter(|id| at < id.taken()).map(Point::Backup)
 }
 
 /// Selection errors suggest options of `restore`. Here, one option takes all of their values.
