@@ -6,9 +6,8 @@ pub mod ledger;
 mod revoked;
 pub mod tokens;
 
-pub use self::complete::waiting;
 pub(crate) use self::tokens::token_for;
 pub use self::{
-    complete::complete,
+    complete::{complete, waiting},
     tokens::{check_can_enrol, invite},
 };

@@ -158,8 +158,6 @@ fn soak_the_member_of_a_lost_drained_host_moves_to_a_new_host() -> Result<()> {
     expect(&hosts, 17, "drain --until-reboot", 0)?;
     hosts.erase(17)?;
     hosts.leader()?;
-    let plan = hosts.succeed(&["member", "move", "n3", "--host", &hosts.host(18), "--dry-run"])?;
-    ensure!(plan.contains("archives its data if its host answers"), "{plan}");
     let moved = hosts.run(&[
         "member",
         "move",
@@ -191,6 +189,8 @@ fn soak_a_drained_host_that_is_reinstalled_rejoins() -> Result<()> {
 fn soak_replacing_the_member_of_a_reinstalled_host_ends_its_drain() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(""))?;
     put(&hosts, 15, 0..KEYS)?;
+    let plan = hosts.succeed(&["member", "replace", "n3", "--dry-run"])?;
+    ensure!(plan.contains("archives its data if its host answers"), "{plan}");
     expect(&hosts, 17, "drain", 0)?;
     hosts.erase(17)?;
     hosts.leader()?;
