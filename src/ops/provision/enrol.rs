@@ -6,8 +6,8 @@ pub mod ledger;
 mod revoked;
 pub mod tokens;
 
+pub(crate) use self::tokens::token_for;
 pub use self::{
-    complete::complete,
+    complete::{complete, waiting},
     tokens::{check_can_enrol, invite},
 };
-pub(crate) use self::{complete::waiting, tokens::token_for};

@@ -158,7 +158,7 @@ fn soak_the_member_of_a_lost_drained_host_moves_to_a_new_host() -> Result<()> {
     expect(&hosts, 17, "drain --until-reboot", 0)?;
     hosts.erase(17)?;
     hosts.leader()?;
-    hosts.succeed(&[
+    let moved = hosts.run(&[
         "member",
         "move",
         "n3",
@@ -168,6 +168,7 @@ fn soak_the_member_of_a_lost_drained_host_moves_to_a_new_host() -> Result<()> {
         "--timeout",
         "90s",
     ])?;
+    ensure!(moved.code == 0 && !moved.out.contains("cannot determine"), "{moved:?}");
     await_undrained(&hosts)?;
     check_kept(&hosts, 18, KEYS).map(drop)
 }
@@ -180,6 +181,21 @@ fn soak_a_drained_host_that_is_reinstalled_rejoins() -> Result<()> {
     hosts.erase(17)?;
     hosts.join(17, Build::This)?;
     follow_advice(&hosts)?;
+    await_undrained(&hosts)?;
+    check_kept(&hosts, 17, KEYS).map(drop)
+}
+
+#[test]
+fn soak_replacing_the_member_of_a_reinstalled_host_ends_its_drain() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::with(""))?;
+    put(&hosts, 15, 0..KEYS)?;
+    let plan = hosts.succeed(&["member", "replace", "n3", "--dry-run"])?;
+    ensure!(plan.contains("archives its data if its host answers"), "{plan}");
+    expect(&hosts, 17, "drain", 0)?;
+    hosts.erase(17)?;
+    hosts.leader()?;
+    hosts.join(17, Build::This)?;
+    hosts.succeed(&["member", "replace", "n3", "--yes", "--timeout", "90s"])?;
     await_undrained(&hosts)?;
     check_kept(&hosts, 17, KEYS).map(drop)
 }
