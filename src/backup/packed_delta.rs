@@ -20,6 +20,7 @@ use wire::{
 use zstd::stream::{read::Decoder, write::Encoder};
 
 use crate::{
+    chain::SMALL_BYTES,
     delta::{Delta, DeltaId, PARTS_FIELD, Position, revision_of, see},
     delta_stream::{DeltaStream, Item},
     id::BackupId,
@@ -75,7 +76,7 @@ impl Delta {
     /// # Errors
     /// The compressor fails.
     pub fn pack(&self, epoch: u64) -> io::Result<PackedDelta> {
-        let (mut file, mut field) = (FileWriter::new(self.after)?, Vec::new());
+        let (mut file, mut field) = (FileWriter::new(self.after, self.bytes())?, Vec::new());
         for Part { at_ms, since_ms, leases, events } in &self.parts {
             let (at_ms, since_ms, leases) = (*at_ms, *since_ms, leases.clone());
             let part = Part { at_ms, since_ms, leases, events: Vec::new() };
@@ -203,7 +204,7 @@ pub(crate) struct Packer {
 
 impl Packer {
     pub(crate) fn new(after: Position) -> io::Result<Self> {
-        let events = BufWriter::new(encoder()?);
+        let events = BufWriter::new(encoder(Vec::with_capacity(RESERVED_BYTES))?);
         Ok(Self { after, end: after, events, parts: Vec::new(), part_bytes: 0, field: Vec::new() })
     }
 
@@ -247,7 +248,8 @@ impl Packer {
         let Self { after, end, events, parts, .. } = self;
         let id = name(epoch, after, end, parts.last().map_or(0, |(part, _)| part.at_ms));
         let compressed = events.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
-        let (mut events, mut file) = (Decoder::with_buffer(&*compressed)?, FileWriter::new(after)?);
+        let (mut events, mut file) =
+            (Decoder::with_buffer(&*compressed)?, FileWriter::new(after, compressed.len() as u64)?);
         for (part, bytes) in parts {
             file.part(part, bytes, |to| io::copy(&mut events.by_ref().take(bytes), to).map(drop))?;
         }
@@ -260,8 +262,12 @@ impl Packer {
 struct FileWriter(Hashed<Encoder<'static, Vec<u8>>>);
 
 impl FileWriter {
-    fn new(after: Position) -> io::Result<Self> {
-        let mut body = Hashed::new(encoder()?);
+    fn new(after: Position, expected_bytes: u64) -> io::Result<Self> {
+        // A small delta frees the spare buffer.
+        let spare = SPARE_BUFFER.lock().take();
+        let large = || spare.unwrap_or_else(|| Vec::with_capacity(RESERVED_BYTES));
+        let buffer = if expected_bytes < SMALL_BYTES { Vec::new() } else { large() };
+        let mut body = Hashed::new(encoder(buffer)?);
         let head = backuppb::Delta { previous: after.puts, parts: Vec::new() };
         body.write_all(&head.encode_to_vec())?;
         Ok(Self(body))
@@ -297,8 +303,7 @@ impl fmt::Debug for Packer {
     }
 }
 
-fn encoder() -> io::Result<Encoder<'static, Vec<u8>>> {
-    let buffer = SPARE_BUFFER.lock().take().unwrap_or_else(|| Vec::with_capacity(RESERVED_BYTES));
+fn encoder(buffer: Vec<u8>) -> io::Result<Encoder<'static, Vec<u8>>> {
     let mut encoder = Encoder::new(buffer, LEVEL)?;
     encoder.window_log(WINDOW_LOG)?;
     Ok(encoder)
@@ -313,7 +318,8 @@ mod tests {
 
     #[test]
     fn a_reused_buffer_holds_only_the_next_delta() {
-        let events = history(&[vec![(1, 1, false)]]).concat();
+        let mut events = history(&[vec![(1, 1, false)]]).concat();
+        events[0].kv.as_mut().unwrap().value = vec![1; 2 << 20].into();
         let parts = vec![Part { events, ..Part::default() }];
         let delta = Delta { after: Position { revision: 1, puts: 0 }, parts };
         drop(Buffer(vec![7; REUSED_BYTES.start]));
