@@ -226,9 +226,8 @@ impl Schedule {
     async fn maintain_directories(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
         let rules = (record.clone(), dirs.spec.keep.clone(), dirs.keyring.clone());
         let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
-        if is_waiting
-            || self.maintenance_failed.is_none() && self.maintained_for.as_ref() == Some(&rules)
-        {
+        let is_sound = self.maintenance_failed.is_none() && dirs.faults.is_empty();
+        if is_waiting || is_sound && self.maintained_for.as_ref() == Some(&rules) {
             return;
         }
         // Prune first, because a directory may be too full for the copy.

@@ -21,6 +21,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use disk::Disk as _;
 use serde_json::Value;
 
 use crate::harness::{
@@ -103,6 +104,28 @@ fn are_taken_automatically(kind: Kind) -> Result<()> {
     ensure!(status["backup"]["verified"].is_string(), "{:#}", status["backup"]);
     assert_eq!(status["warnings"], serde_json::json!([]));
     Ok(())
+}
+
+#[test]
+fn the_loss_of_one_of_two_directories_is_reported_before_the_next_write() -> Result<()> {
+    let managed = Managed::new(1, "[backup]\nto = [\"one\", \"two\"]\n")?;
+    managed.ended(&["apply"], 0)?;
+    let backup = verified_with(&managed, 0)?;
+    let await_problem = |expected: bool| {
+        wait::until_blocking(SOON, "status follows the directory", || {
+            let problems = managed.status()?["problems"].to_string();
+            ensure!(problems.contains("backup-task-failing") == expected, "{problems}");
+            Ok::<_, anyhow::Error>(())
+        })
+    };
+    crate::manager::deltas::await_recorded(&managed)?;
+    await_problem(false)?;
+    let dir = PathBuf::from(backup["folder"].as_str().context("a directory")?);
+    let (disk, hidden) = (disk::RealDisk, dir.with_extension("hidden"));
+    disk.rename(&dir, &hidden)?;
+    await_problem(true)?;
+    disk.rename(&hidden, &dir)?;
+    await_problem(false)
 }
 
 #[test]
