@@ -226,7 +226,10 @@ async fn a_diff_reports_writes_that_are_not_recorded() -> Result<()> {
     ensure!(first(&diff, "note").is_err(), "{diff:#?}");
     let diff = json_lines(&managed, "backup diff --since 30m", 0)?;
     assert_eq!(first(&diff, "net")?["created"], 1);
-    ensure!(first(&diff, "note")?.to_string().contains("earliest recorded state"), "{diff:#?}");
+    ensure!(
+        first(&diff, "note")?.to_string().contains(phrases::deltas::STARTS_AT_EARLIEST),
+        "{diff:#?}"
+    );
     Ok(())
 }
 

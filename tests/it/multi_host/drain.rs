@@ -190,7 +190,7 @@ fn soak_replacing_the_member_of_a_reinstalled_host_ends_its_drain() -> Result<()
     let mut hosts = Hosts::new(Profile::with(""))?;
     put(&hosts, 15, 0..KEYS)?;
     let plan = hosts.succeed(&["member", "replace", "n3", "--dry-run"])?;
-    ensure!(plan.contains("archives its data if its host answers"), "{plan}");
+    ensure!(plan.contains(crate::harness::phrases::change::ARCHIVES_IF_REACHABLE), "{plan}");
     expect(&hosts, 17, "drain", 0)?;
     hosts.erase(17)?;
     hosts.leader()?;

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+pub(crate) const PASSWORD_REUSED: &str = "no new one was generated";
 pub(crate) const NOT_IN_GROUP: &str = "is not in this group of agents";
 pub(crate) const NOT_YET_VALID: &str = "is not valid before";
 pub(crate) const CERTIFICATE_REJECTED: &str = "rejected your certificate";

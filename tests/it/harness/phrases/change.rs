@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+pub(crate) const ARCHIVES_IF_REACHABLE: &str = "archives its data if its host answers";
 pub(crate) const PROMPT: &str = "Type yes";
 pub(crate) const NO_TERMINAL: &str = "without a terminal";
 pub(crate) const RUN_COMMAND: &str = "run `etcd-manager ";

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+pub(crate) const STARTS_AT_EARLIEST: &str = "earliest recorded state";
 pub(crate) const VERIFYING: &str = "verifying the deltas from backup ";
 pub(crate) const COMPACTED_TOO_EARLY: &str = "was compacted before it was recorded";
 pub(crate) const GAP: &str = "have a gap after revision";

@@ -182,7 +182,7 @@ fn soak_secrets_work_as_people_store_them() -> Result<()> {
     run(&format!("{add} --prefix /ann/ --password && echo >>pki/people/ann@example.com/password"))?;
     let said = run(&format!("{add} --reset-password"))?;
     ensure!(said.err.contains("ann@example.com/password"), "{said:?}");
-    ensure!(said.err.contains("no new one was generated"), "{said:?}");
+    ensure!(said.err.contains(crate::harness::phrases::access::PASSWORD_REUSED), "{said:?}");
     run("etcd-manager user remove ann@example.com --yes")?;
 
     site.expect(
