@@ -61,8 +61,14 @@ pub(crate) async fn record(
     if state.accounts.awaits_auth && (is_enabled || spec.accounts.enabled != Some(true)) {
         cluster.commit_as_leader(Entry::AuthAwaited { awaited: false }).await?;
     }
-    let Some((accounts, lineage)) = accounts.zip(state.lineage()) else { return Ok(()) };
-    let declared = accounts.declared(&state.accounts.declared, &spec.accounts, lineage.epoch.get());
+    let mut declared = state.accounts.declared.clone();
+    if let Some((accounts, lineage)) = accounts.zip(state.lineage()) {
+        declared = accounts.declared(&declared, &spec.accounts, lineage.epoch.get());
+    } else if state.awaits_restore {
+        // The restore creates these, and the next spec may already omit them.
+        declared.users.extend(spec.accounts.users.keys().map(|name| (name.clone(), None)));
+        declared.roles.extend(spec.accounts.roles.keys().map(|name| (name.clone(), None)));
+    }
     if declared != state.accounts.declared {
         cluster.commit_as_leader(Entry::Accounts { declared }).await?;
     }

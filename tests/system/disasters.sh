@@ -214,6 +214,8 @@ lost_everything() {
     expect 0 pki revoke late
     is_refused() { ! patience=5s reads late 1; }
     eventually "the certificate is revoked" is_refused
+    # No apply has run since the rebuild.
+    expect 0 user remove late --yes
     write 1 rebuilt; back_up
     follow "Run a drill"; mentions "$revision"
 }
