@@ -1,4 +1,7 @@
-//! The warnings of `status` about the certificates and settings that `pki upgrade` corrects.
+//! The warnings of `status` about the certificates and settings that `pki upgrade` or
+//! `pki rotate` corrects.
+
+use std::collections::BTreeSet;
 
 use host::problem::{Problem, ProblemCode};
 use plan::{Observation, Process};
@@ -11,6 +14,8 @@ const OPEN_PEER_PORT: &str =
     "any certificate of the CA can download the whole store from the peer port";
 const OUTDATED_ISSUER: &str =
     "clients that use BoringSSL, such as Python's gRPC, reject the hosts' certificates";
+const OLD_CA: &str =
+    "a CA rotation is unfinished, so hosts still trust the old CA and its certificates";
 const UPGRADE: &str = "Run `etcd-manager pki upgrade` on the machine that has the CA";
 
 /// Warns if users and applications can use a peer port, also while a node still runs without the
@@ -48,8 +53,17 @@ fn awaits_restriction(node: &NodeSpec, observation: &Observation) -> bool {
         && !lists.iter().any(is_set)
 }
 
-/// Warns of an issuer of this agent whose chain some clients reject.
+/// Warns of an unfinished CA rotation, or else of an issuer of this agent whose chain some clients
+/// reject.
 pub(crate) fn issuer_warning(cluster: &AgentContext, spec: &ClusterSpec) -> Option<String> {
+    if spec.pki.is_some() && has_old_ca(&certificate_dirs::bundle(cluster, spec)) {
+        let advice = if can_upgrade(cluster, spec) {
+            "Run `etcd-manager pki rotate` on the machine that has the CA, and follow its instructions"
+        } else {
+            "Finish it as docs/guides/change/certificates.md describes"
+        };
+        return Some(format!("{OLD_CA}. {advice}"));
+    }
     let dirs = certificate_dirs::all(cluster, Some(spec));
     let mut issuers = dirs.iter().filter_map(|dir| issuer::installed(dir).ok()?);
     let outdated = issuers.find(|it| it.constrains_addresses)?;
@@ -63,4 +77,33 @@ pub(crate) fn issuer_warning(cluster: &AgentContext, spec: &ClusterSpec) -> Opti
 /// `pki upgrade` works through agents that have an `agent.toml` and renew their certificates.
 fn can_upgrade(cluster: &AgentContext, spec: &ClusterSpec) -> bool {
     cluster.group.is_some() && spec.renewal.is_some()
+}
+
+/// Whether a PEM bundle has two generations of one managed CA. Each is named `NAME CA TIME`.
+fn has_old_ca(bundle: &str) -> bool {
+    let all = tls::authority::parse_all(bundle);
+    let managed = Vec::from_iter(all.iter().filter_map(|ca| {
+        let (name, created) = ca.common_name.trim_end_matches('+').rsplit_once(' ')?;
+        humantime::parse_rfc3339(created).is_ok().then_some(name)
+    }));
+    BTreeSet::from_iter(&managed).len() < managed.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{Clock, SystemClock};
+    use tls::authority::Authority;
+
+    use super::has_old_ca;
+
+    #[test]
+    fn only_two_generations_of_a_managed_ca_are_a_rotation() {
+        let pem = |name: &str| Authority::create(name, SystemClock.wall()).unwrap().bundle();
+        let rotates = |one: &str, other: &str| has_old_ca(&[pem(one), pem(other)].concat());
+        let old = "prod CA 2027-01-02T07:23:57Z";
+        assert!(rotates(old, "prod CA 2027-02-02T07:23:57Z"));
+        assert!(rotates(old, "prod CA 2027-01-02T07:23:57Z+"));
+        assert!(!rotates(old, "test CA 2027-01-02T07:23:57Z"));
+        assert!(!rotates("Acme CA 1", "Acme CA 2"));
+    }
 }

@@ -218,10 +218,17 @@ fn the_saved_ca_revokes_and_rotates(hosts: &Hosts) -> Result<()> {
         let missing: Vec<_> = output.out.lines().filter(|it| it.starts_with("missing")).collect();
         ensure!(missing.len() == 1 && missing[0].contains("patroni"), "{output:?}");
     }
+    let warns = || {
+        hosts
+            .run(&["status", "--output", "json"])
+            .map(|it| it.out.contains("certificates-outdated"))
+    };
+    ensure!(warns()?, "the old CA is not reported");
     exits(hosts, "pki revoke patroni", 0)?;
     let output = exits(hosts, "pki rotate", 6)?;
     ensure!(output.err.contains(UNRECORDED), "{output:?}");
     exits(hosts, "pki rotate --distributed", 0)?;
+    ensure!(!warns()?, "the old CA is still reported");
     check_event(hosts, &format!("{} {}", hosts.host(15), access::USES_ISSUER), "bob")
 }
 
