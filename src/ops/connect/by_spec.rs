@@ -12,7 +12,7 @@ use wire::agentpb::agent_client::AgentClient;
 use super::{
     address::{context_of, credentials, named_agent, shares_a_host, verified},
     choose::HeldSpec,
-    dial::{on_socket, socket_denial},
+    dial::{is_unknown_issuer, on_socket, socket_denial},
     probe::{Candidate, Probed, Route, probe},
     ssh_user, this_host,
 };
@@ -182,6 +182,10 @@ fn missed(
             apply(spec),
             ssh_user::option(&spec.name)
         ),
+        // An outdated context may also list hosts that have left the cluster.
+        None if probed.failures.iter().any(|(_, it)| is_unknown_issuer(&it.reason)) => {
+            format!("cannot verify any agent on {tried}")
+        }
         // These agents run, and each reason has its own advice.
         None if probed.failures.iter().all(|(_, it)| it.is_listening) => {
             format!("no agent answers on {tried}")
@@ -226,4 +230,21 @@ fn how_to_start_embedded(spec: &ClusterSpec) -> String {
 
 fn apply(spec: &ClusterSpec) -> AdvisedCommand {
     AdvisedCommand::Apply { file: Some(spec.source.display().to_string()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::dial::Unreachable, *};
+
+    #[test]
+    fn an_agent_with_another_ca_is_not_reported_as_stopped() {
+        let failure = |reason: &str, is_listening: bool| {
+            let why = Unreachable { reason: reason.to_owned(), is_listening, is_general: false };
+            (Route::to_address("db:1"), why)
+        };
+        let failures = vec![failure("UnknownIssuer", true), failure("refused", false)];
+        let probed = Probed { failures, answers: Vec::new() };
+        let text = missed(&plan::fixture::spec(3, ""), &probed, false, None).failure.text;
+        assert!(text.contains("UnknownIssuer") && !text.contains(START_AGENTS), "{text}");
+    }
 }

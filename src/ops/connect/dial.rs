@@ -96,12 +96,20 @@ fn advice(reason: &str, tls_options: &TlsOptions) -> String {
     let general = if tls_options.files().is_none() {
         "if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md), or save them with \
          `etcd-manager context add`"
+    } else if is_unknown_issuer(reason) {
+        "your CA file lacks the agent's CA. If the CA was rotated, get a current certificate and \
+         ca.pem from an operator"
     } else if is_expired_certificate(reason) {
         "the agent's certificate has expired, or a clock is wrong (docs/guides/change/certificates.md)"
     } else {
         "the agent may not trust your certificate's CA, or your certificate may be revoked"
     };
     tls_options.fault().unwrap_or_else(|| general.to_owned())
+}
+
+/// Recognises the error of rustls for a server whose CA the client does not trust.
+pub(super) fn is_unknown_issuer(reason: &str) -> bool {
+    reason.contains("UnknownIssuer")
 }
 
 /// Recognises Go's x509 error text, which the `tls` crate reproduces for compatibility with etcd.
