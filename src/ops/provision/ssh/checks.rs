@@ -68,7 +68,11 @@ pub(super) fn request(spec: &ClusterSpec, host: &str, has_agent: bool) -> ProbeR
     }
     if let Some(backup) = &spec.backup {
         request.space.extend(backup.to.iter().cloned());
-        request.files.extend(backup.key_file.iter().chain(&backup.credentials_file).cloned());
+        let secrets = backup.key_file.iter().chain(&backup.credentials_file).cloned();
+        if backup.include_ca {
+            request.stored.extend(secrets.clone());
+        }
+        request.files.extend(secrets);
     }
     request.user = spec.user.clone().filter(|user| user != SERVICE_USER);
     ProbeRequest { listen: listen.into_iter().collect(), ..request }

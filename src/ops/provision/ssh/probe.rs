@@ -47,6 +47,8 @@ pub struct ProbeRequest {
     pub sync: Vec<PathBuf>,
     /// Files that must exist.
     pub files: Vec<PathBuf>,
+    /// Those of `files` that the cluster stores with its CA.
+    pub stored: Vec<PathBuf>,
     /// A user that must exist.
     pub user: Option<String>,
     /// Whether to list the running etcd members.
@@ -142,15 +144,21 @@ pub async fn answer(
     answer.free_bytes = measure(&request.space, &|dir| environment.disk.free_bytes(dir));
     answer.sync_ms = measure(&request.sync, &|dir| sync_ms(dir, environment));
     for file in request.files.iter().filter(|file| !file.exists()) {
-        let file = file.display();
-        answer.errors.push(format!(
-            "the spec names {file}, which is missing. Pass `--copy FILE`, or copy it to the host"
-        ));
+        answer.errors.push(missing(file, &request.stored));
     }
     if let Some(Err(error)) = request.user.as_deref().map(Account::find) {
         answer.errors.push(format!("{error}. Create it, or change `user` in the spec"));
     }
     answer
+}
+
+fn missing(file: &Path, stored: &[PathBuf]) -> String {
+    let advice = if stored.iter().any(|it| it == file) {
+        "Pass `--offline-key FILE` to use a running cluster's copy, or pass `--copy FILE`"
+    } else {
+        "Pass `--copy FILE`, or copy it to the host"
+    };
+    format!("the spec names {}, which is missing. {advice}", file.display())
 }
 
 /// Connects to all addresses at once, and returns the error for each that fails.
@@ -179,4 +187,16 @@ fn sync_ms(dir: &Path, environment: &Environment) -> io::Result<u64> {
     }
     times.sort();
     Ok(base::millis(times[times.len() / 2]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_offline_key_is_advised_only_for_stored_files() {
+        let stored = [PathBuf::from("/backup.key")];
+        assert!(missing(&stored[0], &stored).contains("--offline-key"));
+        assert!(!missing(Path::new("/etcd"), &stored).contains("--offline-key"));
+    }
 }
