@@ -44,6 +44,10 @@ last_start() { cksum <"$work/$1/root/var/lib/etcd-manager/agent/nodes/n$1/run"; 
 interrupted() {
     local at before down obstacle=etc/systemd/system/multi-user.target.wants/.ejecting
     expect 0 eject --ssh root --dry-run
+    ! grep -q "CA's key" "$work/output" || failed "the CA's key was not found"
+    on 9 mv pki/ca ca.away
+    expect 0 eject --ssh root --dry-run; mentions "CA's key"
+    on 9 mv ca.away pki/ca
     expect 5 eject --ssh root
     [ ! -e "$work/1/root/etc/etcd" ] || failed "a host was changed without confirmation"
 

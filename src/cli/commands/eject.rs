@@ -1,6 +1,9 @@
 //! `eject`: leaves the cluster running under plain systemd units.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{ArgGroup, Args};
 use host::problem::ProblemCode;
@@ -17,8 +20,11 @@ use ops::{
     },
     reporter::Reporter,
 };
+use pki::store::AUTHORITY;
+use tls::authority::KEY_FILE;
 
 use crate::{
+    certificates::locate::PkiDirArgs,
     options::{AgentArgs, SpecOption, parsed::Parsed},
     requests::require_applied,
     ui::Ui,
@@ -78,6 +84,16 @@ pub(crate) async fn run(
     let applied = require_applied(&mut agent).await?;
     let applied = spec::parse(applied.source.as_ref(), &applied.text)?;
     let plan = Plan::of(&applied.spec, &lineage)?;
+    if applied.spec.pki.is_some() && !has_ca_key(file, agent_options.tls.context.clone()) {
+        let advice = if applied.spec.backup.as_ref().is_some_and(|it| it.include_ca) {
+            "Unless a colleague has it, the backups hold the only copy. Take it over before you eject (docs/handbook/colleagues.md#take-over-the-ca)"
+        } else {
+            "Get `pki/ca` from the machine that has it"
+        };
+        ui.error(&format!(
+            "warning: the CA's key was not found on this machine, and you need it to renew the members' certificates. {advice}"
+        ));
+    }
     if let Some(ejection) = ejection {
         Box::pin(ejection.run(&mut agent, &applied, plan, ui)).await?;
         return Ok(Outcome::Done);
@@ -96,4 +112,10 @@ pub(crate) async fn run(
         return Err(Failure::new(REFUSED, text));
     }
     Ok(Outcome::Done)
+}
+
+fn has_ca_key(file: &Path, context: Option<String>) -> bool {
+    let spec = (!connect::is_missing(file)).then(|| file.to_owned());
+    let found = PkiDirArgs { dir: None, spec, context }.find();
+    found.is_ok_and(|it| it.dir.join(AUTHORITY).join(KEY_FILE).exists())
 }
