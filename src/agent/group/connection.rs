@@ -355,6 +355,10 @@ pub fn reason(status: &tonic::Status) -> String {
         cause = deeper;
     }
     let text = cause.to_string();
+    // In TLS 1.3, a server rejects a certificate after the client has finished its handshake.
+    if status.code() == tonic::Code::Cancelled && status.message() == "operation was canceled" {
+        return "it closed the connection, and may reject the caller's certificate".to_owned();
+    }
     // tonic uses this text for connection errors that it has no code for.
     let is_lost =
         status.code() == tonic::Code::Unavailable || status.message() == "transport error";
