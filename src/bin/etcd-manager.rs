@@ -9,7 +9,7 @@ use disk::RealDisk;
 
 fn main() -> ExitCode {
     // Backups are compressed on whichever blocking thread is free. With an arena per thread, each arena would keep megabytes.
-    node::allocator::limit_arenas(1);
+    node::allocator::share_one_arena();
     // Otherwise the agent would keep the memory that it needed for its largest watch response.
     node::allocator::release_large_blocks();
     let environment = Environment {

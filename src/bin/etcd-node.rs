@@ -23,7 +23,7 @@ use node::{
 };
 
 fn main() -> ExitCode {
-    node::allocator::limit_arenas(1);
+    node::allocator::share_one_arena();
     let arguments: Vec<String> =
         std::env::args_os().skip(1).map(|argument| text(&argument)).collect();
     if let Some((word, rest)) = arguments.split_first() {
@@ -62,8 +62,6 @@ fn finish(outcome: &command::Outcome) -> ExitCode {
 }
 
 fn run_member(config: &Config, notes: &[String]) -> ExitCode {
-    // Each arena has one lock, which most requests take.
-    node::allocator::limit_arenas(config.settings.client_workers().div_ceil(2));
     if let Err(error) = logging::init(&config.log, Arc::new(SystemClock)) {
         print_error(&base::ErrorChain(&error).to_string());
         return ExitCode::FAILURE;

@@ -1,13 +1,13 @@
 //! Configures the C library's allocator for low memory use.
 
-/// Limits the malloc arenas that the threads share. By default glibc creates up to eight per core, and
+/// Makes all threads share one malloc arena. By default glibc creates up to eight per core, and
 /// memory freed in one cannot serve another. With a thousand clients, that was a quarter of the
 /// member's memory (docs/etcd-node/performance.md).
 ///
 /// Must be called before any other thread starts. Does nothing without glibc.
-pub fn limit_arenas(count: usize) {
+pub fn share_one_arena() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    set(libc::M_ARENA_MAX, count.try_into().unwrap_or(1));
+    set(libc::M_ARENA_MAX, 1);
 }
 
 /// Makes `free` return blocks of 1 MiB or more to the system. By default glibc raises that limit to

@@ -84,7 +84,9 @@ impl Read {
 async fn filled(limit_mib: usize, keys: usize, cage: Option<&Cage>) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
     cluster.nodes[0].set_flag("--etcd-version", "3.7");
-    cluster.nodes[0].start_in(&[(CLIENT_MEMORY.to_owned(), limit_mib.to_string())])?;
+    // More cores allow more reads at once.
+    let cores = ("GOMAXPROCS".to_owned(), "8".to_owned());
+    cluster.nodes[0].start_in(&[(CLIENT_MEMORY.to_owned(), limit_mib.to_string()), cores])?;
     if let Some(cage) = cage {
         cage.take(cluster.nodes[0].process.as_ref().context("a process")?.pid())?;
     }
