@@ -546,7 +546,7 @@ mod tests {
             }
             file.write_at(&byte, at).unwrap();
         }
-        assert!(found + 2 >= bytes, "{found} of {bytes}");
+        assert!(found + 2 > bytes, "{found} of {bytes}");
         store.unpack_at(&manifest, 9, History::Kept, "/scratch/out".as_ref()).unwrap();
     }
 

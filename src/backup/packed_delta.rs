@@ -24,7 +24,7 @@ use crate::{
     delta::{Delta, DeltaId, PARTS_FIELD, Position, revision_of, see},
     delta_stream::{DeltaStream, Item},
     id::BackupId,
-    packing::Hashed,
+    packing::{Hashed, LEVEL},
 };
 
 /// The field number of `events` in `backuppb::Part`.
@@ -32,9 +32,9 @@ const EVENTS_FIELD: u32 = 2;
 /// The capacity of a buffer for compressed events. Only written pages use memory. glibc maps a block above 32 MiB separately, and
 /// returns it to the system when it is freed; smaller blocks may stay with the process.
 const RESERVED_BYTES: usize = 33 << 20;
-/// Every host compresses every write, so deltas use a faster zstd level than snapshots. They keep its
+/// Every host compresses every write, so large deltas use a faster zstd level. They keep the usual
 /// window of 2 MiB, which finds the previous version of a large value.
-const LEVEL: i32 = 2;
+const FAST_LEVEL: i32 = 2;
 const WINDOW_LOG: u32 = 21;
 /// The sizes of deltas under a heavy load. Their buffer is reused, because new pages are expensive.
 const REUSED_BYTES: Range<usize> = 4 << 20..16 << 20;
@@ -204,7 +204,7 @@ pub(crate) struct Packer {
 
 impl Packer {
     pub(crate) fn new(after: Position) -> io::Result<Self> {
-        let events = BufWriter::new(encoder(Vec::with_capacity(RESERVED_BYTES))?);
+        let events = BufWriter::new(large_encoder(None)?);
         Ok(Self { after, end: after, events, parts: Vec::new(), part_bytes: 0, field: Vec::new() })
     }
 
@@ -265,9 +265,11 @@ impl FileWriter {
     fn new(after: Position, expected_bytes: u64) -> io::Result<Self> {
         // A small delta frees the spare buffer.
         let spare = SPARE_BUFFER.lock().take();
-        let large = || spare.unwrap_or_else(|| Vec::with_capacity(RESERVED_BYTES));
-        let buffer = if expected_bytes < SMALL_BYTES { Vec::new() } else { large() };
-        let mut body = Hashed::new(encoder(buffer)?);
+        let mut body = Hashed::new(if expected_bytes < SMALL_BYTES {
+            Encoder::new(Vec::new(), LEVEL)?
+        } else {
+            large_encoder(spare)?
+        });
         let head = backuppb::Delta { previous: after.puts, parts: Vec::new() };
         body.write_all(&head.encode_to_vec())?;
         Ok(Self(body))
@@ -303,8 +305,9 @@ impl fmt::Debug for Packer {
     }
 }
 
-fn encoder(buffer: Vec<u8>) -> io::Result<Encoder<'static, Vec<u8>>> {
-    let mut encoder = Encoder::new(buffer, LEVEL)?;
+fn large_encoder(spare: Option<Vec<u8>>) -> io::Result<Encoder<'static, Vec<u8>>> {
+    let buffer = spare.unwrap_or_else(|| Vec::with_capacity(RESERVED_BYTES));
+    let mut encoder = Encoder::new(buffer, FAST_LEVEL)?;
     encoder.window_log(WINDOW_LOG)?;
     Ok(encoder)
 }

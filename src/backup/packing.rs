@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The zstd level. Higher levels gain little, and this one keeps up with any disk.
-const LEVEL: i32 = 3;
+pub(crate) const LEVEL: i32 = 3;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Compresses and encrypts `from` into `to`. Returns the size and checksum of the result.
