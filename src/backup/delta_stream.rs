@@ -18,7 +18,7 @@ use crate::{
     snapshot::damaged,
 };
 
-const DIGEST_BYTES: usize = 32;
+pub(crate) const DIGEST_BYTES: usize = 32;
 const CHUNK_BYTES: u64 = 64 << 10;
 /// A longer field is damage. etcd recommends requests of at most 10 MiB.
 const FIELD_BYTES_MAX: u64 = 1 << 30;

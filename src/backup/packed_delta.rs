@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::{
     Message,
-    encoding::{WireType, encode_key, encode_varint, message},
+    encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message},
 };
 use wire::{
     backuppb::{self, Part},
@@ -22,7 +22,7 @@ use zstd::stream::{read::Decoder, write::Encoder};
 use crate::{
     chain::SMALL_BYTES,
     delta::{Delta, DeltaId, PARTS_FIELD, Position, revision_of, see},
-    delta_stream::{DeltaStream, Item},
+    delta_stream::{DIGEST_BYTES, DeltaStream, Item},
     id::BackupId,
     packing::{Hashed, LEVEL},
 };
@@ -76,7 +76,8 @@ impl Delta {
     /// # Errors
     /// The compressor fails.
     pub fn pack(&self, epoch: u64) -> io::Result<PackedDelta> {
-        let (mut file, mut field) = (FileWriter::new(self.after, self.bytes())?, Vec::new());
+        let lengths = self.parts.iter().map(|part| part.encoded_len() as u64);
+        let (mut file, mut field) = (FileWriter::new(self.after, lengths)?, Vec::new());
         for Part { at_ms, since_ms, leases, events } in &self.parts {
             let (at_ms, since_ms, leases) = (*at_ms, *since_ms, leases.clone());
             let part = Part { at_ms, since_ms, leases, events: Vec::new() };
@@ -248,8 +249,9 @@ impl Packer {
         let Self { after, end, events, parts, .. } = self;
         let id = name(epoch, after, end, parts.last().map_or(0, |(part, _)| part.at_ms));
         let compressed = events.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
+        let lengths = parts.iter().map(|(part, bytes)| part.encoded_len() as u64 + bytes);
         let (mut events, mut file) =
-            (Decoder::with_buffer(&*compressed)?, FileWriter::new(after, compressed.len() as u64)?);
+            (Decoder::with_buffer(&*compressed)?, FileWriter::new(after, lengths)?);
         for (part, bytes) in parts {
             file.part(part, bytes, |to| io::copy(&mut events.by_ref().take(bytes), to).map(drop))?;
         }
@@ -262,15 +264,21 @@ impl Packer {
 struct FileWriter(Hashed<Encoder<'static, Vec<u8>>>);
 
 impl FileWriter {
-    fn new(after: Position, expected_bytes: u64) -> io::Result<Self> {
+    /// `parts` has the encoded length of each part, including its events.
+    fn new(after: Position, parts: impl Iterator<Item = u64>) -> io::Result<Self> {
+        let head = backuppb::Delta { previous: after.puts, parts: Vec::new() };
+        let framed = parts.map(|it| (key_len(PARTS_FIELD) + encoded_len_varint(it)) as u64 + it);
+        let bytes = (head.encoded_len() + DIGEST_BYTES) as u64 + framed.sum::<u64>();
         // A small delta frees the spare buffer.
         let spare = SPARE_BUFFER.lock().take();
-        let mut body = Hashed::new(if expected_bytes < SMALL_BYTES {
+        let mut encoder = if bytes < SMALL_BYTES {
             Encoder::new(Vec::new(), LEVEL)?
         } else {
             large_encoder(spare)?
-        });
-        let head = backuppb::Delta { previous: after.puts, parts: Vec::new() };
+        };
+        // The frame records the size, which the decoder checks.
+        encoder.set_pledged_src_size(Some(bytes))?;
+        let mut body = Hashed::new(encoder);
         body.write_all(&head.encode_to_vec())?;
         Ok(Self(body))
     }
