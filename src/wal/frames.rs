@@ -15,6 +15,8 @@ use crate::{
 
 /// The read size, unless a record is longer.
 const WINDOW_BYTES: usize = 256 * 1024;
+/// The read size at the start of a segment, because a poll of its identity needs only the header.
+const HEADER_BYTES: usize = 512;
 /// A record that extends past the end of the file may be torn only up to this length. A greater
 /// length is corrupt.
 const TORN_RECORD_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -138,7 +140,8 @@ impl Frames {
         let window_end = self.window_at + widen(self.window.len());
         if offset < self.window_at || offset + widen(count) > window_end {
             let left = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(WINDOW_BYTES);
-            let desired = count.max(WINDOW_BYTES.min(left));
+            let usual = if offset == 0 { HEADER_BYTES } else { WINDOW_BYTES };
+            let desired = count.max(usual.min(left));
             if self.window.len() != desired {
                 self.window = vec![0; desired];
             }
