@@ -17,7 +17,8 @@ use std::{
 
 use base::MemberId;
 use control::{Control, ControlError, ControlState, Entry};
-use host::{FactCache, Host, HostSettings, InvalidSpec, OtherHosts};
+use disk::FactCache;
+use host::{Host, HostSettings, InvalidSpec, OtherHosts};
 use parking_lot::Mutex;
 use spec::ClusterSpec;
 use supervise::NodeEvent;

@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, fs, io,
     os::unix::fs::MetadataExt as _,
-    time::SystemTime,
 };
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ use crate::{
     id::BackupId,
     keyring::NO_KEY,
     snapshot::damaged,
-    store::{Backup, Store, Survey, deltas_in, ids, if_found, quarantined_in},
+    store::{Backup, Store, Survey, deltas_in, quarantined_in},
 };
 
 /// The files of one cluster in one location. It is based on names, sizes and manifests: no snapshot
@@ -81,30 +80,6 @@ impl ListedLocation {
         self.store.access_denial().map_or(Ok(()), Err)
     }
 
-    /// Lists a local directory that is polled, usually with one system call per file. `earlier` are
-    /// the deltas of its previous listing. Also returns each delta's modification time, in order.
-    ///
-    /// # Errors
-    /// The directory cannot be read.
-    pub fn poll(
-        store: Store,
-        earlier: &[(DeltaId, u64)],
-    ) -> io::Result<(Self, Vec<Option<SystemTime>>)> {
-        let mut scan = Scan::default();
-        scan.add(&store)?;
-        // A single listing can miss both the deltas that are being merged and the result.
-        let mut found = scan.deltas.iter();
-        if earlier.is_empty() || !earlier.iter().all(|(id, _)| found.any(|((it, _), _)| it == id)) {
-            scan.add(&store)?;
-        }
-        let mut backups = Vec::new();
-        for id in ids(&scan.others).into_iter().rev() {
-            backups.extend(store.backup(id, &scan.others)?);
-        }
-        let (deltas, modified) = scan.deltas.into_iter().unzip();
-        Ok((Self::from_parts(store, backups, deltas, &scan.others), modified))
-    }
-
     /// Lists the deltas of a store whose backups are already known.
     pub fn with_backups(store: Store, backups: Vec<Backup>) -> io::Result<Self> {
         let files = store.files()?;
@@ -124,7 +99,7 @@ impl ListedLocation {
         Ok(Self::from_parts(store, backups, deltas, &files))
     }
 
-    fn from_parts(
+    pub(crate) fn from_parts(
         store: Store,
         backups: Vec<Backup>,
         deltas: Vec<(DeltaId, u64)>,
@@ -155,36 +130,6 @@ impl ListedLocation {
             )),
             _ => error,
         }
-    }
-}
-
-/// The files of a local directory.
-#[derive(Default)]
-struct Scan {
-    /// In order, with their sizes and modification times.
-    deltas: Vec<((DeltaId, u64), Option<SystemTime>)>,
-    others: BTreeMap<String, u64>,
-}
-
-impl Scan {
-    /// Adds the files that exist now.
-    fn add(&mut self, store: &Store) -> io::Result<()> {
-        for entry in if_found(fs::read_dir(store.dir()))?.into_iter().flatten() {
-            let entry = entry?;
-            let found = entry.metadata().map(|it| {
-                if it.is_symlink() { fs::metadata(entry.path()).unwrap_or(it) } else { it }
-            });
-            let Some(found) = if_found(found)?.filter(|it| !it.is_dir()) else { continue };
-            let Ok(name) = entry.file_name().into_string() else { continue };
-            if let Ok(id) = name.parse() {
-                self.deltas.push(((id, found.len()), found.modified().ok()));
-            } else {
-                self.others.insert(name, found.len());
-            }
-        }
-        self.deltas.sort_unstable_by_key(|((id, _), _)| *id);
-        self.deltas.dedup_by_key(|((id, _), _)| *id);
-        Ok(())
     }
 }
 

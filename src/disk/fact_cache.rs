@@ -6,7 +6,7 @@ use std::{
     io::ErrorKind,
     os::unix::fs::MetadataExt as _,
     path::PathBuf,
-    time::{Duration, SystemTime},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use parking_lot::Mutex;
@@ -15,6 +15,9 @@ use parking_lot::Mutex;
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// File times are coarse, so a file that changed more recently could change again under the same stamp.
 const SETTLED_S: u64 = 2;
+/// These two limits bound the memory.
+const ENTRIES_MAX: usize = 32;
+const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// Facts by the paths that they were derived from. `K` holds their other inputs.
 #[derive(Debug)]
@@ -76,29 +79,36 @@ impl<K: PartialEq, T: Clone> FactCache<K, T> {
             }
             entries.remove(&paths);
         }
-        let (fact, now_s) = (derive()?, base::unix_ms(now) / 1000);
-        if stamps.first().is_some_and(Option::is_some)
+        let (fact, now_s) =
+            (derive()?, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+        let mut entries = self.0.lock();
+        if entries.len() < ENTRIES_MAX
+            && stamps.first().is_some_and(Option::is_some)
             && stamps.iter().flatten().all(|it| it.changed.0.unsigned_abs() + SETTLED_S < now_s)
         {
             let entry = Entry { inputs, stamps, derived_at: now, fact: fact.clone() };
-            self.0.lock().insert(paths, entry);
+            entries.insert(paths, entry);
         }
         Ok(fact)
     }
 }
 
-/// Follows symbolic links. `None` if one is dangling, or a path cannot be examined.
+/// Follows symbolic links. `None` if one is dangling, a path cannot be examined, a file is too
+/// large, or its metadata does not describe its content, as with a pipe.
 fn stamps(paths: &[PathBuf]) -> Option<Vec<Option<Stamp>>> {
-    let stamp = |found: Metadata| Stamp {
-        device: found.dev(),
-        inode: found.ino(),
-        mode: found.mode(),
-        bytes: found.len(),
-        changed: (found.ctime(), found.ctime_nsec()),
+    let is_fit = |it: &Metadata| it.is_dir() || it.is_file() && it.len() <= FILE_BYTES_MAX;
+    let stamp = |found: Metadata| {
+        is_fit(&found).then(|| Stamp {
+            device: found.dev(),
+            inode: found.ino(),
+            mode: found.mode(),
+            bytes: found.len(),
+            changed: (found.ctime(), found.ctime_nsec()),
+        })
     };
     let all = paths.iter().map(|path| match fs::symlink_metadata(path) {
-        Ok(found) if found.is_symlink() => Some(Some(stamp(fs::metadata(path).ok()?))),
-        Ok(found) => Some(Some(stamp(found))),
+        Ok(found) if found.is_symlink() => stamp(fs::metadata(path).ok()?).map(Some),
+        Ok(found) => stamp(found).map(Some),
         Err(error) => (error.kind() == ErrorKind::NotFound).then_some(None),
     });
     all.collect()
@@ -175,6 +185,13 @@ mod tests {
         assert_eq!([Ok(()); 2].map(|it| fixture.derives(it)), [true, true]);
         fs::write(fixture.path("file"), "two").unwrap();
         assert!(fixture.derives(Ok(())));
+    }
+
+    #[test]
+    fn facts_about_pipes_are_not_kept() {
+        let fixture = Fixture::new(3600);
+        nix::unistd::mkfifo(&fixture.path("optional"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        assert_eq!([Ok(()); 2].map(|it| fixture.derives(it)), [true, true]);
     }
 
     #[test]

@@ -8,7 +8,9 @@
 //!
 //! All calls block, and the crate starts no threads.
 
+mod changes;
 mod dir;
+mod fact_cache;
 mod keep;
 mod mounts;
 mod purge;
@@ -26,7 +28,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use changes::Changes;
 pub use dir::{ARCHIVE, Directory, GUARD, archive, is_of_others, not_writable};
+pub use fact_cache::FactCache;
 pub use keep::replace_keeping;
 pub use mounts::mount_points;
 pub use purge::{PURGING, dir_bytes, purge};

@@ -35,7 +35,7 @@ pub(crate) struct Reloaded<T> {
 /// File metadata that changes when the file is written or replaced. Symbolic links are followed,
 /// because orchestrators swap them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stamp {
+enum Stamp {
     Absent,
     Found { device: u64, inode: u64, bytes: u64, modified: (i64, i64), changed: (i64, i64) },
 }
@@ -118,7 +118,7 @@ impl<T> Reloaded<T> {
     }
 }
 
-pub(crate) fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     files.iter().map(|file| Stamp::of(file)).collect()
 }
 

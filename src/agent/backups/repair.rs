@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, Catalog, DeltaId, FileId, ListedLocation, Refill, Refilled, Store, Trim};
+use backup::{
+    BackupId, Catalog, DeltaId, FileId, ListedLocation, PolledDirectory, Refill, Refilled, Store,
+    Trim,
+};
 use control::Entry;
 use host::problem::ProblemCode;
 use tokio::time::Instant;
@@ -42,6 +45,7 @@ const LOSS_SHOWN: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(
 /// The state of one directory.
 #[derive(Debug, Default)]
 struct Directory {
+    polled: PolledDirectory,
     scrub: Scrub,
     /// The intact backups and the holes at the last comparison.
     compared: (BTreeSet<BackupId>, Vec<DeltaId>),
@@ -127,15 +131,17 @@ impl Directory {
 
     async fn round(&mut self, dirs: &BackupDirs, store: &Store) -> Result<(), BackupError> {
         let recorded = recorded(dirs);
-        let (listed, cluster, earlier) = (store.clone(), dirs.cluster.clone(), self.deltas.clone());
+        let (listed, cluster) = (store.clone(), dirs.cluster.clone());
+        let mut polled = std::mem::take(&mut self.polled);
         let listing = dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
-            let poll = |store| ListedLocation::poll(store, &earlier);
+            let poll = |store| polled.poll(store, now);
             let (source, modified) = cluster.backups.summaries.list_with(listed, now, poll)?;
-            Ok((stamps(&source, modified)?, source))
+            Ok((stamps(&source, modified)?, source, polled))
         });
-        let (stamps, source) =
+        let (stamps, source, polled) =
             listing.await.map_err(|error| error.context("cannot check the backup files"))?;
+        self.polled = polled;
         self.track_losses(dirs, &source);
         self.unreadable.retain(|file, _| stamps.contains_key(file));
         let mut due = self.scrub.due(&stamps, Instant::now());

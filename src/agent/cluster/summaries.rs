@@ -191,28 +191,6 @@ mod tests {
     }
 
     #[test]
-    fn a_poll_finds_the_same_files_as_a_listing() {
-        let (_to, store) = directory();
-        let mut earlier = Vec::new();
-        let mut compare = || {
-            let (polled, modified) = ListedLocation::poll(store.clone(), &earlier).unwrap();
-            assert_eq!(polled.inventory, ListedLocation::list(store.clone()).unwrap().inventory);
-            earlier = polled.inventory.deltas;
-            modified.len()
-        };
-        assert_eq!(compare(), 300);
-        write(&store, delta(10, 11), "").unwrap();
-        write(&store, delta(300, 301), "x").unwrap();
-        fs::write(store.dir().join(format!("{}.json", state(1))), "damaged").unwrap();
-        assert_eq!(compare(), 301);
-        let file = store.dir().join(delta(20, 21).to_string());
-        fs::rename(&file, file.with_extension("zst.damaged")).unwrap();
-        assert_eq!(compare(), 300);
-        fs::remove_dir_all(store.dir()).unwrap();
-        assert_eq!(compare(), 0);
-    }
-
-    #[test]
     fn the_recorder_reuses_only_a_current_listing() {
         let ((_to, store), summaries, now) = (directory(), Summaries::default(), Instant::now());
         let take = |now| summaries.take_deltas(store.dir(), now);

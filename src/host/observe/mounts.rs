@@ -7,7 +7,7 @@ use std::{
 
 use base::MemberId;
 use control::{ControlState, NodeRecord};
-use disk::Disk;
+use disk::{Disk, FactCache};
 use plan::{DataDir, Fact, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
 use spec::{DataPaths, NodeSpec};
@@ -15,7 +15,6 @@ use supervise::NodeDir;
 
 use crate::{
     compat::{HIDDEN, UNMOUNTED},
-    fact_cache::FactCache,
     host::{HostSettings, is_renewed},
 };
 

@@ -7,14 +7,12 @@
 
 use std::sync::{OnceLock, atomic::Ordering};
 
+use disk::FactCache;
 use lineage::Fence;
 use records::{Record as NodeRecord, record_dir};
 use supervise::{NodeDir, Record, process::ProcessId};
 
-use crate::{
-    fact_cache::FactCache,
-    host::{Host, HostSettings},
-};
+use crate::host::{Host, HostSettings};
 
 impl Host {
     /// Returns the reason if the boot check still keeps this host's nodes stopped.

@@ -1,0 +1,217 @@
+//! Lists a local directory repeatedly. In a large one, it examines only the files that have changed.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, Metadata},
+    io,
+    path::Path,
+    time::{Duration, Instant, SystemTime},
+};
+
+use disk::Changes;
+
+use crate::{
+    delta::DeltaId,
+    inventory::ListedLocation,
+    store::{Store, ids, if_found},
+};
+
+/// A directory with fewer deltas is cheap to list.
+const WATCHED_DELTAS_MIN: usize = 200;
+/// The longest time for which a change without a notification stays unnoticed.
+const AGE_MAX: Duration = Duration::from_secs(30);
+/// A directory that is still changing after this many updates is listed instead.
+const UPDATES_MAX: usize = 4;
+
+/// The files of one directory at its last poll.
+#[derive(Debug, Default)]
+pub struct PolledDirectory {
+    /// With their sizes and modification times.
+    deltas: BTreeMap<DeltaId, (u64, Option<SystemTime>)>,
+    others: BTreeMap<String, u64>,
+    /// The changes since the last poll, and the time of the last full listing.
+    watch: Option<(Changes, Instant)>,
+    /// The target of a symbolic link changes without a notification.
+    has_links: bool,
+}
+
+impl PolledDirectory {
+    /// Lists the directory of `store`, which must be the same in each call. Also returns each
+    /// delta's modification time, in order.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn poll(
+        &mut self,
+        store: Store,
+        now: Instant,
+    ) -> io::Result<(ListedLocation, Vec<Option<SystemTime>>)> {
+        if self.update(store.dir(), now).is_none() {
+            self.list(store.dir(), now)?;
+        }
+        let mut backups = Vec::new();
+        for id in ids(&self.others).into_iter().rev() {
+            backups.extend(store.backup(id, &self.others)?);
+        }
+        let (deltas, modified) =
+            self.deltas.iter().map(|(id, (bytes, modified))| ((*id, *bytes), *modified)).unzip();
+        Ok((ListedLocation::from_parts(store, backups, deltas, &self.others), modified))
+    }
+
+    /// Applies the notifications. `None` if a full listing is needed.
+    fn update(&mut self, dir: &Path, now: Instant) -> Option<()> {
+        let (mut changes, listed) =
+            self.watch.take().filter(|(_, listed)| !self.has_links && now < *listed + AGE_MAX)?;
+        // Repeat until nothing has changed, so that a merge never looks like a loss.
+        for _ in 0..UPDATES_MAX {
+            let names = changes.take()?;
+            if names.is_empty() {
+                self.watch = Some((changes, listed));
+                return Some(());
+            }
+            for name in names {
+                self.others.remove(&name);
+                if let Ok(id) = name.parse::<DeltaId>() {
+                    self.deltas.remove(&id);
+                }
+                self.add(dir, &name, fs::symlink_metadata(dir.join(&name))).ok()?;
+            }
+        }
+        None
+    }
+
+    fn list(&mut self, dir: &Path, now: Instant) -> io::Result<()> {
+        let earlier = std::mem::take(self).deltas;
+        // Watch first, so that the next poll sees a change during this listing.
+        let changes = (earlier.len() >= WATCHED_DELTAS_MIN).then(|| Changes::watch(dir)).flatten();
+        self.add_all(dir)?;
+        // A single listing can miss both the deltas that are being merged and the result.
+        let mut found = self.deltas.keys();
+        if earlier.is_empty() || !earlier.keys().all(|id| found.any(|it| it == id)) {
+            self.add_all(dir)?;
+        }
+        self.watch = changes.map(|changes| (changes, now));
+        Ok(())
+    }
+
+    fn add_all(&mut self, dir: &Path) -> io::Result<()> {
+        for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
+            let entry = entry?;
+            if let Some(name) = entry.file_name().to_str() {
+                self.add(dir, name, entry.metadata())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, dir: &Path, name: &str, found: io::Result<Metadata>) -> io::Result<()> {
+        let Some(mut found) = if_found(found)? else { return Ok(()) };
+        if found.is_symlink() {
+            self.has_links = true;
+            found = fs::metadata(dir.join(name)).unwrap_or(found);
+        }
+        if found.is_dir() {
+            return Ok(());
+        }
+        if let Ok(id) = name.parse() {
+            self.deltas.insert(id, (found.len(), found.modified().ok()));
+        } else {
+            self.others.insert(name.to_owned(), found.len());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need real files and their notifications")]
+mod tests {
+    use std::{os::unix::fs::symlink, path::PathBuf, sync::Arc};
+
+    use super::*;
+    use crate::id::BackupId;
+
+    /// A watched directory with 300 deltas.
+    struct Fixture {
+        root: tempfile::TempDir,
+        store: Store,
+        polled: PolledDirectory,
+        now: Instant,
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let root = tempfile::tempdir_in("/dev/shm").unwrap();
+            let to = root.path().join("to");
+            let store = Store::new(Arc::new(disk::RealDisk), &to, "shop", "990344ff");
+            fs::create_dir_all(store.dir()).unwrap();
+            let mut new =
+                Self { root, store, polled: PolledDirectory::default(), now: Instant::now() };
+            (0..300).for_each(|after| fs::write(new.delta(after), "x").unwrap());
+            assert_eq!([new.is_current(), new.is_current()], [true, true]);
+            assert!(new.polled.watch.is_some());
+            new
+        }
+
+        fn delta(&self, after: i64) -> PathBuf {
+            let end = BackupId { epoch: 1, revision: after + 1, at_s: 0 };
+            self.store.dir().join(DeltaId { end, after, is_encrypted: false }.to_string())
+        }
+
+        fn outside(&self) -> PathBuf {
+            self.root.path().join("outside")
+        }
+
+        /// Whether a poll finds the same files as a listing.
+        fn is_current(&mut self) -> bool {
+            let (polled, modified) = self.polled.poll(self.store.clone(), self.now).unwrap();
+            assert_eq!(modified.len(), polled.inventory.deltas.len());
+            polled.inventory == ListedLocation::list(self.store.clone()).unwrap().inventory
+        }
+    }
+
+    #[test]
+    fn the_next_poll_finds_each_change() {
+        let changes: [fn(&mut Fixture); 9] = [
+            |it| fs::write(it.delta(10), "").unwrap(),
+            |it| fs::write(it.delta(300), "x").unwrap(),
+            |it| fs::remove_file(it.delta(10)).unwrap(),
+            |it| fs::rename(it.delta(20), it.delta(20).with_extension("zst.damaged")).unwrap(),
+            |it| {
+                let id = BackupId { epoch: 1, revision: 1, at_s: 1 };
+                fs::write(it.store.dir().join(format!("{id}.json")), "damaged").unwrap();
+            },
+            |it| fs::remove_dir_all(it.store.dir()).unwrap(),
+            |it| {
+                fs::rename(it.root.path().join("to"), it.outside()).unwrap();
+                fs::create_dir_all(it.store.dir()).unwrap();
+            },
+            |it| {
+                fs::rename(it.delta(10), it.outside()).unwrap();
+                symlink(it.outside(), it.delta(10)).unwrap();
+                assert!(it.is_current());
+                fs::write(it.outside(), "").unwrap();
+            },
+            |it| {
+                // More events than the kernel queues by default.
+                (0..20_000).for_each(|count| fs::write(it.delta(count % 2), "x").unwrap());
+                fs::remove_file(it.delta(10)).unwrap();
+            },
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let mut fixture = Fixture::new();
+            change(&mut fixture);
+            assert!(fixture.is_current(), "{number}");
+        }
+    }
+
+    #[test]
+    fn only_the_full_listing_finds_a_change_without_a_notification() {
+        let mut fixture = Fixture::new();
+        fs::hard_link(fixture.delta(10), fixture.outside()).unwrap();
+        assert!(fixture.is_current());
+        fs::write(fixture.outside(), "").unwrap();
+        assert!(!fixture.is_current());
+        fixture.now += AGE_MAX;
+        assert!(fixture.is_current());
+    }
+}
