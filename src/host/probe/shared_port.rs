@@ -50,8 +50,8 @@ impl SharedPort {
                 if start.elapsed() >= GRACE && version.is_some() =>
             {
                 tracing::warn!("restarting the node with pid {}: {PROBLEM}", run.process.pid);
-                // The supervisor starts it again.
-                if run.process.signal(Signal::SIGTERM).is_ok() {
+                // The supervisor starts it again. A stop through the shim does not count as a crash.
+                if run.shim.signal(Signal::SIGTERM).is_ok() {
                     *self = Self::Restarting;
                 }
             }
