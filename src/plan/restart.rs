@@ -232,10 +232,11 @@ fn blocker(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) ->
         return Some(note);
     }
     // Do not wait for a node that is not a member yet, because it may be unable to join for a long
-    // time.
+    // time. One that has left an unreachable host rejoins soon, and the quorum may need it.
     let may_be_member = |other: &NodeSpec| {
         assessment.observation.members.known().is_none()
             || membership::listed(assessment, &other.name).is_some()
+            || assessment.is_left_behind(other)
     };
     let others = assessment.spec.nodes.iter().filter(|other| other.name != node.name);
     let ill: Vec<&str> = others
@@ -313,4 +314,29 @@ pub(crate) fn restart_order(
 
 fn zone(node: &NodeSpec) -> Option<&str> {
     node.zone.as_deref()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        fixture::{PlanFixture, steps},
+        observation::Fact,
+    };
+
+    #[test]
+    fn restarts_wait_for_a_member_that_is_between_two_hosts() {
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.edit("max-txn-ops", "256");
+        fixture.observation.members = Fact::Known(fixture.member_list()[..2].to_vec());
+        fixture.history.nodes.get_mut("n3").unwrap().host = Some("127.0.0.1".to_owned());
+        fixture.spec.nodes[2].host = "127.0.0.4".to_owned();
+        fixture.spec.nodes[2].incarnation = 2;
+        let observed = fixture.observed_mut("n3");
+        observed.process = Fact::Unknown("no answer".to_owned());
+        observed.data_dir = Fact::Unknown("no answer".to_owned());
+        observed.health = Fact::Unknown("no answer".to_owned());
+        let plan = fixture.converge();
+        assert!(steps(&plan).is_empty(), "{plan:?}");
+        assert!(plan.notes.iter().any(|it| it.text == "its restart waits until n3 is healthy"));
+    }
 }
