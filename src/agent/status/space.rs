@@ -66,7 +66,11 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         } else {
             ("the space quota is full", "defrag --compact")
         };
-        let then = if is_automatic {
+        let then = if let Some(down) = blocks_defragmentation(members) {
+            format!(
+                "Stock etcd is not defragmented until {down} is healthy, so bring {down} back first. If it is lost, move it to another host, or continue with one member fewer: `etcd-manager member remove {down}` (docs/handbook/full-database.md)"
+            )
+        } else if is_automatic {
             "The agents are trying to free space; see `etcd-manager events`".to_owned()
         } else {
             format!("Run `etcd-manager {command}` (docs/handbook/full-database.md)")
@@ -77,6 +81,13 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         near(members).or_else(|| soon(members))
     };
     free_space.into_iter().chain(uncompacted(members)).collect()
+}
+
+/// A member that is not healthy while a stock etcd serves.
+fn blocks_defragmentation(members: &[MemberReport]) -> Option<&str> {
+    let down = members.iter().find(|it| it.health != "healthy")?;
+    let mut serving = members.iter().filter(|it| it.health == "healthy");
+    serving.any(|it| it.program.is_some() && !it.is_etcd_node()).then_some(down.name.as_str())
 }
 
 fn near(members: &[MemberReport]) -> Option<Problem> {

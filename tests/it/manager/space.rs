@@ -112,6 +112,28 @@ async fn full_quota_of_stock_etcd_is_cleared_automatically() -> Result<()> {
     repaired_automatically(Kind::Real35).await
 }
 
+#[tokio::test]
+async fn stock_etcd_with_a_member_down_keeps_its_history_and_the_advice_restores_writes()
+-> Result<()> {
+    let managed = Managed::new(3, &spec(Kind::Real35, "")?)?;
+    managed.ended(&["apply"], 0)?;
+    ensure!(write(&managed, (90, 3)).await?, "old revisions fill the quota");
+    managed.ended(&["stop", "n3"], 0)?;
+    let advice = "`etcd-manager member remove n3`";
+    wait::until_blocking(SOON, "status and the refusal name the next step", || {
+        let warnings = managed.status()?["warnings"].to_string();
+        ensure!(warnings.contains(advice), "{warnings}");
+        let output = managed.ended(&["defrag", "--compact"], 1)?;
+        ensure!(output.contains(advice), "{output}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    ctl::ok(Version::V35, &managed.urls()[0], &["get", "k0", "--rev=2", "--keys-only"])?;
+    managed.ended(&["member", "remove", "n3"], 0)?;
+    managed.ended(&["defrag", "--compact"], 0)?;
+    ensure!(!write(&managed, (1, 1)).await?);
+    Ok(())
+}
+
 /// Without `[space]` this needs a command, which reports if it cannot free enough space.
 #[tokio::test]
 async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()> {

@@ -21,12 +21,14 @@ pub(super) enum SpaceError {
     Unreachable(String),
     #[error("the quota of {0} is not known yet")]
     QuotaUnknown(String),
-    #[error("cannot check the database size of {0}: it is unreachable")]
+    #[error(
+        "cannot check the database size of {0}: it is unreachable. Bring it back, move it or remove it first (docs/handbook/full-database.md)"
+    )]
     UsageUnknown(String),
     #[error("cannot defragment {member}: host {host} is taking a backup")]
     BackupRunning { member: String, host: String },
     #[error(
-        "cannot defragment {member}: it would stop serving during defragmentation, and {other} is not healthy"
+        "cannot defragment {member}: it would stop serving during defragmentation, and {other} is not healthy. Bring {other} back first. If it is lost, move it to another host, or continue with one member fewer: `etcd-manager member remove {other}` (docs/handbook/full-database.md)"
     )]
     OtherUnhealthy { member: String, other: String },
 

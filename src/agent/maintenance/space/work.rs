@@ -68,6 +68,10 @@ impl Work<'_> {
         if is_full {
             check_quotas_known(&members)?;
         }
+        // A compaction is irreversible. Disk space is checked after it, because it shrinks the copy.
+        if compact || members.iter().all(|it| self.check_can_spare(it, &members).is_err()) {
+            members.iter().try_for_each(|it| self.check_can_spare(it, &members))?;
+        }
         if compact {
             self.compact(&members).await?;
         }
@@ -263,6 +267,12 @@ impl Work<'_> {
         if let Some(free) = member.disk_free.filter(|free| *free < needed) {
             return Err(SpaceError::DiskFull { member: name.clone(), needed, free });
         }
+        self.check_can_spare(member, all)
+    }
+
+    /// Checks that the member keeps serving during defragmentation, or that all others are healthy.
+    fn check_can_spare(&self, member: &Member, all: &[Member]) -> Result<(), SpaceError> {
+        let name = &member.name;
         let is_up = |node: &str| all.iter().any(|it| it.name == node && it.is_healthy);
         let mut others = self.spec.nodes.iter().filter(|node| node.name != *name);
         match others.find(|node| !member.defragments_online && !is_up(&node.name)) {
