@@ -109,9 +109,31 @@ pub(super) fn fallback(report: &StatusReport) -> Option<Remedy> {
         .then(|| Remedy::run("check the hosts for the cause", AdvisedCommand::Doctor))
 }
 
+/// The next step for a healthy, idle cluster with mixed builds. It replaces a plain `apply`, which
+/// upgrades no agent. It needs only the document, because the reporting agent may be an older one.
+pub(super) fn finish_upgrade(report: &StatusReport) -> Option<Remedy> {
+    report.builds.as_ref()?;
+    let is_next = match &report.advice {
+        Some(advice) => advice.command == Some(apply(report).to_string()),
+        None => report.converged && !report.problems().iter().any(Problem::is_failure),
+    };
+    let is_healthy = report.hosts.iter().all(|it| it.answers)
+        && report.members.iter().all(|it| it.health == "healthy");
+    let is_held = report.paused.is_some() || report.drain.is_some();
+    let text = "bring all agents to one build. For packages or a downgrade, see docs/handbook/upgrades.md. To finish an interrupted upgrade, use the workstation and run";
+    let mut arguments = Vec::<String>::from(apply(report));
+    arguments.extend(["--ssh", "root"].map(str::to_owned));
+    (is_next && is_healthy && !is_held).then(|| {
+        Remedy::run(text, AdvisedCommand::from(arguments)).only_if(Precondition::ProblemLasts)
+    })
+}
+
 impl StatusReport {
     /// The next step with its command apart from its text, whatever the agent's build.
     pub(super) fn next_step(&self) -> Option<Advice> {
+        if let Some(next) = finish_upgrade(self) {
+            return Some(Advice::apart(&next));
+        }
         match (&self.next, &self.advice) {
             (Some(next), _) => Some(Advice::apart(next)),
             (None, Some(advice)) => Some(legacy::apart(advice)),
@@ -227,10 +249,11 @@ fn after_rollback(report: &StatusReport, situation: &Situation) -> Option<Remedy
 fn start_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let Situation { stopped, unstartable, .. } = situation;
     let mut nodes = Vec::from_iter(stopped.iter().filter(|it| !unstartable.contains(it)).cloned());
+    nodes.retain(|node| !report.is_on_unreachable_host(node));
     nodes.first()?;
     // Without names, the command waits for every node.
     let is_rest_healthy =
-        report.members.iter().all(|it| it.health == "healthy" || stopped.contains(&it.name));
+        report.members.iter().all(|it| it.health == "healthy" || nodes.contains(&it.name));
     if unstartable.is_empty() && is_rest_healthy {
         nodes.clear();
     }
@@ -394,7 +417,10 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Remedy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::{LastRequest, tests::report};
+    use crate::status::{
+        LastRequest,
+        tests::{healthy, report},
+    };
 
     fn idle() -> Situation {
         Situation { is_current: true, has_data_on_disk: true, ..Situation::default() }
@@ -423,6 +449,44 @@ mod tests {
         assert_eq!(advise(&[]), "etcd-manager start");
         assert_eq!(advise(&["n1"]), "etcd-manager start n2");
         assert_eq!(advise(&["n1", "n2"]), "etcd-manager apply cluster.toml");
+    }
+
+    #[test]
+    fn start_is_not_advised_for_a_node_on_an_unreachable_host() {
+        let mut report = StatusReport { converged: false, ..healthy() };
+        report.hosts[2].answers = false;
+        "unknown".clone_into(&mut report.members[2].health);
+        let unreachable = Some(("n3".to_owned(), report.hosts[2].host.clone()));
+        let mut situation = Situation { stopped: vec!["n3".to_owned()], unreachable, ..idle() };
+        assert_eq!(next_step(&report, &situation).unwrap().only_if, Some(Precondition::HostIsLost));
+        let note = Problem::of_node(ProblemCode::ChangeBlocked, "n3", "it was stopped");
+        let mut notes = [note.advising("run `etcd-manager start n3`")];
+        situation.correct_remedies(&mut report, &mut notes);
+        assert_eq!(notes[0].remedy, None);
+        situation.stopped.push("n2".to_owned());
+        let command = next_step(&report, &situation).unwrap().command.unwrap();
+        assert_eq!(command.to_string(), "etcd-manager start n2");
+    }
+
+    #[test]
+    fn an_interrupted_upgrade_is_finished_over_ssh() {
+        let command = |report: &StatusReport| report.next_step().unwrap().command.unwrap();
+        let mut report = StatusReport { builds: report().builds, ..healthy() };
+        assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
+        report.converged = false;
+        report.advice = Some(Advice::from(&apply_despite(&[], &report)));
+        assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
+        "unhealthy".clone_into(&mut report.members[0].health);
+        assert_eq!(command(&report), "etcd-manager apply cluster.toml");
+    }
+
+    #[test]
+    fn a_removed_host_does_not_report_the_agents_that_refuse_it() {
+        let mut report = healthy();
+        report.hosts[1].answers = false;
+        assert!(report.has(&ProblemCode::AgentUnreachable));
+        report.removed = true;
+        assert!(!report.has(&ProblemCode::AgentUnreachable));
     }
 
     #[test]

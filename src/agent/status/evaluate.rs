@@ -60,6 +60,11 @@ pub(super) fn evaluate(facts: &StatusFacts) -> StatusReport {
         Some(next) => report.set_next(next),
         None => report.next = advice::fallback(&report),
     }
+    match advice::finish_upgrade(&report) {
+        Some(next) if report.advice.is_some() => report.set_next(next),
+        Some(next) => report.next = Some(next),
+        None => {}
+    }
     report
 }
 

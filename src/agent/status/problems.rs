@@ -148,7 +148,8 @@ pub(super) fn of_agents(report: &StatusReport) -> Vec<Problem> {
         let text = format!("{fault}, so nothing can be changed. Nodes keep running, and are restarted if they crash");
         Problem::of_cluster(ProblemCode::AgentsLackQuorum, text)
     });
-    let unreachable = report.hosts.iter().filter(|host| !host.answers);
+    // The other agents refuse a removed one, which says nothing about their health.
+    let unreachable = report.hosts.iter().filter(|host| !host.answers && !report.removed);
     quorum.into_iter().chain(unreachable.map(|host| of_host(report, host))).collect()
 }
 

@@ -15,6 +15,11 @@ impl StatusReport {
             && self.quorum.healthy + unknown > self.quorum.voters / 2
     }
 
+    pub(super) fn is_on_unreachable_host(&self, node: &str) -> bool {
+        let host = self.members.iter().find(|it| it.name == node).and_then(|it| it.host.as_ref());
+        self.hosts.iter().any(|it| !it.answers && host == Some(&it.host))
+    }
+
     /// The headline for a negative tolerance.
     #[must_use]
     pub fn no_quorum_label(&self) -> &'static str {
@@ -87,9 +92,11 @@ fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
 }
 
 pub(super) fn unless_lost(report: &StatusReport, lost: Vec<String>) -> Remedy {
-    let first = lookup_remedy(report).unwrap_or(
-        "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host",
-    );
+    let first = lookup_remedy(report).unwrap_or(if report.agents_lack_quorum() {
+        "bring back or reconnect the unreachable hosts and start their agents. Reinstalled hosts need `control recover`; follow docs/reference/recovery.md#if-most-hosts-were-reinstalled"
+    } else {
+        "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host"
+    });
     let text = format!("{first}. Only if they are permanently lost, run");
     Remedy::run(text, AdvisedCommand::Recover { lost }).only_if(Precondition::HostIsLost)
 }

@@ -98,11 +98,15 @@ impl Situation {
                 "it has no usable data, so it cannot be started".clone_into(&mut exit.remedy);
             }
         }
-        for node in &self.unstartable {
+        for node in &self.stopped {
             let start = Some(Remedy::manual(format!("run `etcd-manager start {node}`")));
             for note in findings.iter_mut().filter(|it| it.remedy == start) {
-                note.text.push_str(", and has no usable data");
-                note.remedy = None;
+                if self.unstartable.contains(node) {
+                    note.text.push_str(", and has no usable data");
+                    note.remedy = None;
+                } else if report.is_on_unreachable_host(node) {
+                    note.remedy = None;
+                }
             }
         }
     }

@@ -272,7 +272,7 @@ fn shown(report: &StatusReport) -> String {
 }
 
 /// Three healthy members on three hosts.
-fn healthy() -> StatusReport {
+pub(super) fn healthy() -> StatusReport {
     let base = report();
     let host = |number: u8| format!("10.0.34.{}", 14 + number);
     let members = [1, 2, 3].map(|number| MemberReport {
@@ -443,9 +443,10 @@ problem: the agent on 10.0.34.15 cannot reach a majority, so nothing can be
 problem: agent on 10.0.34.16 (n2) is unreachable: timed out [agent-unreachable]
 problem: agent on 10.0.34.17 (n3) is unreachable: timed out [agent-unreachable]
 
-Next: bring back or reconnect the unreachable hosts and start their agents;
-  `etcd-manager apply` enrols a reinstalled host. Only if they are permanently
-  lost, run:
+Next: bring back or reconnect the unreachable hosts and start their agents.
+  Reinstalled hosts need `control recover`; follow
+  docs/reference/recovery.md#if-most-hosts-were-reinstalled. Only if they are
+  permanently lost, run:
   etcd-manager recover --lost n2,n3
 ";
     let report = two_hosts_down();
