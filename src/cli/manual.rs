@@ -3,6 +3,8 @@
 
 /// The path under `docs` and the text of each page, sorted by path.
 pub(crate) static PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
+/// Pages link to it, but it is outside `docs`.
+static CHANGELOG: &str = include_str!("../../CHANGELOG.md");
 
 /// Finds the text for a path in a message, a runbook's URL, or an unambiguous link in another page.
 /// An anchor selects a section. An unknown one, perhaps from an older agent, selects the whole page.
@@ -10,6 +12,9 @@ pub(crate) fn find(reference: &str) -> Option<&'static str> {
     let reference = reference.trim_end_matches(['.', ',', ')']);
     let (path, anchor) = reference.split_once('#').unwrap_or((reference, ""));
     let path = path.rsplit_once("docs/").map_or(path, |(_, rest)| rest).trim_start_matches("../");
+    if path == "CHANGELOG.md" {
+        return Some(section(CHANGELOG, anchor).unwrap_or(CHANGELOG));
+    }
     let &(_, page) = PAGES.iter().find(|(name, _)| *name == path).or_else(|| {
         let ending = format!("/{path}");
         let mut matching = PAGES.iter().filter(|(name, _)| name.ends_with(&ending));
@@ -61,6 +66,8 @@ mod tests {
             assert_eq!(find(name), Some(page), "{name}");
         }
         assert_eq!(find("docs/README.md"), Some(include_str!("../../docs/README.md")));
+        assert_eq!(find("CHANGELOG.md"), Some(CHANGELOG));
+        assert!(find("../../CHANGELOG.md#110").unwrap().starts_with("## 1.1.0"));
         for name in ["", "docs/", "books.md", "docs/../Cargo.toml"] {
             assert_eq!(find(name), None, "{name}");
         }

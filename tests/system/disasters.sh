@@ -287,6 +287,11 @@ stock() {
     on 5 pgrep -f ^/opt/etcd/etcd || failed "the server has changed"
     write 4 rebuilt; back_up
     expect 0 backup verify "${from_nas[@]}"; mentions "$revision"
+    # Most hosts are reinstalled. They receive the binary that `--copy` has kept.
+    wipe 4 5; start 4 5
+    expect 0 control recover --ssh root --yes; mentions 'copy /opt/etcd/etcd'
+    expect 0 recover --trust-records --yes --accept-loss any
+    eventually "the cluster is healthy" healthy 3
 }
 
 join_host() {

@@ -236,6 +236,8 @@ copies() {
     expect 0 backup keygen other.key
     expect 5 apply --ssh root --copy other.key=/etc/etcd-manager/backup.key
     sed -i 's|/opt/a/|/opt/b/|' "$home/cluster.toml"
+    expect 0 apply --ssh root --copy etcd --dry-run
+    expect 5 apply --ssh root; mentions '^warning: 10.0.0.1: .*apply --ssh root --copy FILE'
     expect 0 apply --ssh root --copy etcd
     for at in 1 2 3; do on $at pgrep -f '^/opt/b/etcd' || failed "host $at runs the old binary"; done
     expect 0 plan --ssh root --copy etcd --copy backup.key --output json

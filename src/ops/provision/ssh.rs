@@ -193,7 +193,7 @@ pub async fn prepare(
         );
     }
     ssh_user::remember(&spec.name, user);
-    transfer::keep(spec, uploads, &*environment.disk)?;
+    transfer::keep(spec, uploads, &*environment.disk, reporter)?;
     match route::save(spec, &agent_options.tls) {
         Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),
         Err(failure) => reporter.error(&format!("warning: {}", failure.text)),

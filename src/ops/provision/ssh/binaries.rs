@@ -1,4 +1,4 @@
-//! The workstation's copies of the stock etcd that `init --etcd` was given, one for each architecture.
+//! The workstation's copies of the stock etcd from `init --etcd` or `--copy`, one for each architecture.
 //! `--ssh` copies them to the hosts that lack the spec's `binary`.
 
 use std::path::{Path, PathBuf};
@@ -42,6 +42,19 @@ pub fn store(
     Ok(file)
 }
 
+/// Keeps the binaries of `--copy`, if this machine has a PKI directory.
+pub(super) fn keep(disk: &dyn Disk, pki: &Path, uploads: &[Upload]) -> Result<(), Failure> {
+    if !pki.is_dir() {
+        return Ok(());
+    }
+    for upload in uploads.iter().filter(|it| it.kind == Kind::Binary && it.stored.is_none()) {
+        if let Some(name) = machine(&upload.content.bytes) {
+            store(disk, pki, &upload.path, name, upload.content.bytes.clone())?;
+        }
+    }
+    Ok(())
+}
+
 /// Adds the copies for `path`, except for the architectures that `--copy` has provided.
 pub(super) fn add(
     disk: &dyn Disk,
@@ -59,7 +72,7 @@ pub(super) fn add(
         let sum = read_file(disk, &file.with_extension("sha256"))?.unwrap_or_default();
         if sum != content.sha256.as_bytes() {
             return Err(Failure::failed(format!(
-                "{} has changed since `init` stored it. Delete it, and pass the binary with `--copy FILE`",
+                "{} has changed since it was stored. Delete it, and pass the binary with `--copy FILE`",
                 file.display()
             )));
         }
@@ -74,6 +87,20 @@ mod tests {
     use disk::RealDisk;
 
     use super::*;
+
+    #[test]
+    fn a_copied_binary_is_offered_later_if_there_is_a_pki_directory() {
+        let (dir, path) = (tempfile::tempdir().unwrap(), Path::new("/opt/etcd"));
+        let content = Program::new([&b"\x7fELF\x02\x01"[..], &[0; 12], &[62, 0]].concat());
+        let copied = [Upload { path: path.to_owned(), kind: Kind::Binary, content, stored: None }];
+        for (pki, count) in [(dir.path().join("missing"), 0), (dir.path().to_owned(), 1)] {
+            keep(&RealDisk, &pki, &copied).unwrap();
+            let mut uploads = Vec::new();
+            add(&RealDisk, &pki, path, &mut uploads).unwrap();
+            assert_eq!(uploads.len(), count);
+            assert!(uploads.iter().all(|it| it.content.bytes == copied[0].content.bytes));
+        }
+    }
 
     #[test]
     fn a_stored_binary_is_offered_once_for_its_path_and_never_if_it_is_damaged() {

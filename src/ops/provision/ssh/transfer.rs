@@ -27,6 +27,7 @@ use crate::{
 
 const CONFIG: &str = "/etc/etcd-manager/agent.toml";
 const CHECKSUM: &str = r#"[ ! -e "$1" ] || sha256sum <"$1""#;
+const MISSING: &str = r#"[ -e "$1" ] || echo etcd-manager-missing"#;
 /// Runs a binary that is already on the host, without privileges. A failure is left to the agent.
 const VERSION: &str = r#"timeout 20 chroot --userspec=65534:65534 / "$1" --version || true"#;
 /// Runs a temporary copy of a binary. etcd before 3.5 needs the variable on aarch64.
@@ -134,9 +135,17 @@ fn warnings(spec: &ClusterSpec, arguments: &[String], disk: &dyn Disk) -> Vec<St
     warnings
 }
 
-/// Saves the secrets of `--copy` in the PKI directory, if the CA archive needs them or if they
-/// replace a copy there.
-pub(super) fn keep(spec: &ClusterSpec, uploads: &[Upload], disk: &dyn Disk) -> Result<(), Failure> {
+/// Saves the binaries of `--copy` in the PKI directory. Also saves its secrets, if the CA archive
+/// needs them or if they replace a copy there.
+pub(super) fn keep(
+    spec: &ClusterSpec,
+    uploads: &[Upload],
+    disk: &dyn Disk,
+    reporter: &mut dyn Reporter,
+) -> Result<(), Failure> {
+    if let Err(failure) = binaries::keep(disk, &pki_of(spec)?, uploads) {
+        reporter.error(&format!("warning: {}. New hosts will need `--copy` again", failure.text));
+    }
     let has_archive = spec.backup.iter().any(|it| it.include_ca) && Ledger::find(spec)?.is_some();
     let copies = copies_of(spec)?;
     for upload in uploads.iter().filter(|it| it.kind != Kind::Binary && it.stored.is_none()) {
@@ -194,6 +203,15 @@ impl<'a> Transfer<'a> {
                     if kind == Kind::Binary {
                         program = Some(try_binary(session, &survey.dir, upload).await?);
                     }
+                }
+            } else if kind == Kind::Binary && !is_new {
+                // On a new host, the probe reports this.
+                let output = session.run(MISSING, &[&name], &[], SCRIPT_MAX).await?;
+                if output.contains("etcd-manager-missing") {
+                    transfer.warnings.push(format!(
+                        "the spec names {name}, which is missing. Install it with `etcd-manager apply --ssh {} --copy FILE`",
+                        session.user
+                    ));
                 }
             }
             if program.is_none() && kind == Kind::Binary && is_new && spec.etcd_version.is_some() {
