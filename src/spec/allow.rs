@@ -118,7 +118,10 @@ impl Allow {
         if let Some(binary) = &required.binary
             && !self.binaries.iter().any(|allowed| binary.starts_with(allowed))
         {
-            return Err(refusal(&binary.display().to_string(), "binaries", host));
+            return Err(format!(
+                "{} is not among the `binaries` that agent.toml on {host} allows. Install and allow it with `etcd-manager apply --ssh root --copy FILE`. Without SSH, install it on each host, add it under [allow] there (usually /etc/etcd-manager/agent.toml) and restart that agent",
+                binary.display()
+            ));
         }
         self.check_user(required.user.as_deref(), Uid::effective(), host)?;
         if let Some(allowed) = &self.environment {
