@@ -390,6 +390,15 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Remedy {
             .only_if(Precondition::DiskIsMounted);
     }
     let backup = report.backup.as_ref();
+    // A plain `restore` refuses a state of an earlier epoch.
+    if let Some(range) = backup.and_then(|it| it.restorable)
+        && has_no_data
+        && report.epoch > Some(range.epoch)
+    {
+        let text = "no voter has intact data, and no backup since the last recovery is available. Unless a disk is only unmounted, restore the last state that was recorded before it";
+        return Remedy::run(text, AdvisedCommand::RestoreAgain { revision: range.last_revision })
+            .only_if(Precondition::DiskIsMounted);
+    }
     match (has_no_data, loss.recovery) {
         (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Remedy::manual(
             "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
@@ -533,6 +542,12 @@ mod tests {
         let restored = QuorumLoss { grounds, recovery: Recovery::ByCommand, restored: Some(7) };
         let advice = after_quorum_loss(&restored, &report());
         assert_eq!(advice.command, Some(AdvisedCommand::RestoreAgain { revision: 7 }));
+        let recovered = QuorumLoss { restored: None, ..restored };
+        let in_epoch = |epoch| {
+            after_quorum_loss(&recovered, &StatusReport { epoch: Some(epoch), ..report() }).command
+        };
+        assert_eq!(in_epoch(1), Some(AdvisedCommand::Restore { snapshot: None }));
+        assert_eq!(in_epoch(2), Some(AdvisedCommand::RestoreAgain { revision: 12 }));
         let command = advise(2, 0, Recovery::ByCommand).command;
         assert_eq!(command.as_deref(), Some("etcd-manager recover"));
         for (lost, unreachable, recovery, text) in [

@@ -186,11 +186,12 @@ impl Situation {
 /// The revision that a restore installed, if no later backup is verified. The latest backup then holds
 /// the state that the operator discarded.
 fn restored_revision(state: &ControlState) -> Option<i64> {
-    let last = state.recoveries.iter().rfind(|it| it.phase.has_opened())?;
+    let last =
+        state.recoveries.iter().rfind(|it| it.phase.has_opened() && it.request.restores())?;
     let verified =
         state.backup.as_ref().and_then(|it| it.verified.as_ref()?.0.parse::<BackupId>().ok());
     let is_backed_up = verified.is_some_and(|id| id.epoch >= last.attempt.epoch.get());
-    last.image.as_ref().filter(|_| last.request.restores() && !is_backed_up).map(|it| it.revision)
+    last.image.as_ref().filter(|_| !is_backed_up).map(|it| it.revision)
 }
 
 fn unreachable(

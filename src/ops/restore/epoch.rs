@@ -20,7 +20,7 @@ pub(super) fn check_epoch(
     }
     if is_latest {
         let text = format!(
-            "the last verified backup, {state}, predates the last recovery or restore; select a backup with `--id`. After a restore, that backup may hold the discarded state, so repeat the `restore` command with `--again` instead"
+            "the last verified backup, {state}, predates the last recovery or restore; select a state from `etcd-manager backup list` with `--revision` or `--id`. After a restore, that backup may hold the discarded state, so repeat the earlier command, with its selector and `--again`"
         );
         return Err(Failure::new(USAGE, text));
     }
