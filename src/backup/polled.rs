@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_next_poll_finds_each_change() {
-        let changes: [fn(&mut Fixture); 9] = [
+        let changes: [fn(&mut Fixture); 8] = [
             |it| fs::write(it.delta(10), "").unwrap(),
             |it| fs::write(it.delta(300), "x").unwrap(),
             |it| fs::remove_file(it.delta(10)).unwrap(),
@@ -186,12 +186,6 @@ mod tests {
                 fs::create_dir_all(it.store.dir()).unwrap();
             },
             |it| {
-                fs::rename(it.delta(10), it.outside()).unwrap();
-                symlink(it.outside(), it.delta(10)).unwrap();
-                assert!(it.is_current());
-                fs::write(it.outside(), "").unwrap();
-            },
-            |it| {
                 // More events than the kernel queues by default.
                 (0..20_000).for_each(|count| fs::write(it.delta(count % 2), "x").unwrap());
                 fs::remove_file(it.delta(10)).unwrap();
@@ -201,6 +195,18 @@ mod tests {
             let mut fixture = Fixture::new();
             change(&mut fixture);
             assert!(fixture.is_current(), "{number}");
+        }
+    }
+
+    #[test]
+    fn the_target_of_a_symbolic_link_is_examined_in_each_poll() {
+        let mut fixture = Fixture::new();
+        fs::remove_file(fixture.delta(0)).unwrap();
+        symlink(fixture.outside(), fixture.delta(0)).unwrap();
+        for (content, bytes) in [("xx", 2), ("", 0), ("xxx", 3)] {
+            fs::write(fixture.outside(), content).unwrap();
+            let (found, _) = fixture.polled.poll(fixture.store.clone(), fixture.now).unwrap();
+            assert_eq!(found.inventory.deltas[0].1, bytes);
         }
     }
 
