@@ -30,7 +30,9 @@ pub(crate) enum ReformError {
     Embedded,
     #[error("{0} is not lost: its agent is reachable")]
     AgentReachable(String),
-    #[error("{host} is not lost: it responds at {address}. Start its agent")]
+    #[error(
+        "{host} is not lost: it responds at {address}. Start its agent. If it was reinstalled, follow docs/reference/recovery.md#if-most-hosts-were-reinstalled"
+    )]
     HostReachable { host: String, address: String },
     #[error("another agent has a newer control log; run the command there")]
     NewerLogElsewhere,

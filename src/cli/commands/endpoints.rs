@@ -1,12 +1,15 @@
 //! `endpoints`: prints the variables that connect etcdctl to the cluster.
 
+use std::time::Duration;
+
 use clap::{Args, ValueEnum};
 use ops::{
-    connect,
+    connect::{self, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, Outcome},
     reporter::Reporter,
 };
+use spec::ClusterSpec;
 
 use crate::{
     options::{AgentArgs, SpecArgument, parsed::Parsed},
@@ -15,6 +18,9 @@ use crate::{
         TLS_VARIABLES, client_urls, etcdctl_variables, is_readable, json, set_identity, shell,
     },
 };
+
+/// The command must also work while no agent answers.
+const COMPARISON_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(crate) struct Endpoints {
@@ -48,8 +54,17 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (spec, _) =
+    let (spec, agent) =
         connect::spec_or_applied(&arguments.spec.file(), &arguments.agent_options).await?;
+    if agent.is_none()
+        && let Some(applied) = applied_urls(&spec, &arguments.agent_options).await
+        && applied != client_urls(&spec).join(",")
+    {
+        let file = spec.source.display();
+        ui.error(&format!(
+            "warning: these addresses come from {file}, but the applied spec has {applied}. If your file is outdated, run `etcd-manager spec --write {file}`"
+        ));
+    }
     let mut variables = etcdctl_variables(&spec, is_readable);
     if arguments.output != EndpointsForm::Plain {
         let note = set_identity(
@@ -76,4 +91,14 @@ pub(crate) async fn run(
         }
     }
     Ok(Outcome::Done)
+}
+
+/// The client URLs of the applied spec, if an agent answers in time.
+async fn applied_urls(own: &ClusterSpec, agent_options: &AgentOptions) -> Option<String> {
+    let request = Box::pin(async {
+        let mut agent = connect::find_agent(own, agent_options).await?;
+        connect::applied_spec(&mut agent, "").await.ok()?
+    });
+    let applied = tokio::time::timeout(COMPARISON_MAX, request).await.ok()??;
+    Some(client_urls(&spec::parse(&own.source, &applied.text).ok()?.spec).join(","))
 }

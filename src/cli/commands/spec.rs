@@ -86,6 +86,7 @@ fn write(file: &Path, applied: &SpecResponse, ui: &mut Ui) -> io::Result<()> {
         let mut copy = std::path::absolute(file)?.into_os_string();
         copy.push(".bak");
         disk::replace(&RealDisk, copy.as_ref(), before.as_bytes())?;
+        pki::gitignore::add_if_near(copy.as_ref());
         ui.error(&format!("the previous content is kept in {}", copy.display()));
     }
     disk::replace_keeping(file, before.as_bytes(), applied.text.as_bytes())

@@ -39,5 +39,16 @@ fn etcdctl_connects_with_the_exported_endpoints() -> Result<()> {
     ensure!(bad.code == 2 && bad.err.contains("shell"), "{bad:?}");
     let missing = managed.run(&["endpoints", "nowhere.toml"])?;
     ensure!(missing.code == 3 && missing.out.is_empty(), "{missing:?}");
+
+    ensure!(plain.err.is_empty(), "{plain:?}");
+    let (file, url) = (managed.root().join("cluster.toml"), &managed.urls()[2]);
+    let port = url.rsplit(':').next().context("a port")?;
+    #[expect(clippy::disallowed_methods, reason = "simulates an outdated file")]
+    std::fs::write(&file, std::fs::read_to_string(&file)?.replace(port, "1"))?;
+    let stale = managed.run(&["endpoints", "--output", "plain"])?;
+    ensure!(stale.code == 0 && !stale.out.contains(url) && stale.err.contains(url), "{stale:?}");
+    managed.ended(&["spec", "--write"], 0)?;
+    assert_eq!(managed.run(&["endpoints", "--output", "plain"])?.out, plain.out);
+    ensure!(std::fs::read_to_string(managed.root().join(".gitignore"))?.contains(".toml.bak"));
     Ok(())
 }

@@ -319,9 +319,12 @@ impl<'a> Credentials<'a> {
         })?;
         issued.retain(|it| it.holder == name && !revoked.contains(&it.serial));
         let local = self.certificate();
-        if issued.iter().any(|it| it.role != HolderRole::Client)
-            || local.iter().any(|it| it.role().is_some())
+        let personal = local.as_ref().filter(|it| it.role().is_some());
+        if issued.is_empty() && personal.is_some_and(|it| revoked.contains(&base::hex(&it.serial)))
         {
+            return self.discard();
+        }
+        if issued.iter().any(|it| it.role != HolderRole::Client) || personal.is_some() {
             ui.error(&format!("warning: {name} can no longer use `ctl`, but keeps a certificate for the agents. `etcd-manager pki revoke {name}` revokes it. If it is your own, `etcd-manager user add {name} --role root` restores `ctl`"));
             return self.discard();
         }

@@ -184,6 +184,10 @@ fn soak_secrets_work_as_people_store_them() -> Result<()> {
     ensure!(said.err.contains("ann@example.com/password"), "{said:?}");
     ensure!(said.err.contains(crate::harness::phrases::access::PASSWORD_REUSED), "{said:?}");
     run("etcd-manager user remove ann@example.com --yes")?;
+    run("etcd-manager pki issue bob --for operator && etcd-manager user add bob --role root")?;
+    run("etcd-manager pki revoke bob")?;
+    let said = run("etcd-manager user remove bob --yes")?;
+    ensure!(!said.err.contains("etcd-manager pki revoke bob"), "{said:?}");
 
     site.expect(
         0,
