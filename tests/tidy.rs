@@ -525,6 +525,21 @@ fn no_unfinished_marks_and_no_mod_files() {
     none(&faults);
 }
 
+/// Otherwise an edit of a page, or a new commit, would recompile the library and its dependants.
+#[test]
+fn no_library_embeds_the_manual_or_the_commit() {
+    let embeds = |line: &&str| {
+        (line.contains("include_") && (line.contains("/docs") || line.contains(".md\"")))
+            || line.contains("env!(\"ETCD_MANAGER_BUILD")
+    };
+    let mut faults = Vec::new();
+    for path in files("src", ".rs").iter().filter(|it| !short(it).starts_with("src/bin/")) {
+        let fault = |line| format!("{}: pass this in from src/bin: {line}", short(path));
+        faults.extend(read(path).lines().filter(embeds).map(fault));
+    }
+    none(&faults);
+}
+
 /// A watch channel is locked while `wait_for` calls its closure. A closure that reads other state
 /// may lock the same channel again, which deadlocks if a writer is waiting.
 #[test]

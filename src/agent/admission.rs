@@ -195,7 +195,12 @@ mod tests {
         let (names, rule) =
             (conditions.map(|(_, name)| name).join(" | "), "---|".repeat(conditions.len()));
         let table = format!("| Operation | {names} |\n|---|{rule}\n{}", rows.concat());
-        assert!(include_str!("../../docs/reference/concurrency.md").contains(&table), "{table}");
+        assert!(
+            std::fs::read_to_string("../../docs/reference/concurrency.md")
+                .unwrap()
+                .contains(&table),
+            "{table}"
+        );
     }
 
     #[test]

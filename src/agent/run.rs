@@ -93,7 +93,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let _lock = state_dir::take(&*options.disk, &state_dir, predecessor).await?;
     tracing::info!(
         "starting agent {} with state directory {}",
-        control::BUILD,
+        control::build_name(),
         state_dir.display()
     );
     if let Some(file) = &options.file

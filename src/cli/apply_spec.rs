@@ -72,7 +72,7 @@ pub(crate) async fn apply_loaded(
     let mut agent =
         connect::find_or_start_agent(&loaded.spec, how.agent_options, environment).await?;
     let hello = agent.hello(HelloRequest {}).await?.into_inner();
-    if hello.version != control::BUILD {
+    if hello.version != control::build_name() {
         let advice = if hello.host.is_empty() {
             "To upgrade the agent, send it SIGTERM (nodes keep running) and run `apply` again"
         } else {
@@ -82,7 +82,7 @@ pub(crate) async fn apply_loaded(
             "the agent (pid {}) is version {}, but this program is {}. {advice}",
             hello.pid,
             hello.version,
-            control::BUILD
+            control::build_name()
         ));
     }
     if let Some(refusal) = lost_cluster::refusal(&loaded.spec)?

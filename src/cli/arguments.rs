@@ -19,7 +19,7 @@ const WIDTH_MAX: usize = 100;
 
 /// Run and manage etcd clusters on plain hosts from one TOML file, the spec
 #[derive(Debug, Parser)]
-#[command(name = "etcd-manager", version = ::control::BUILD, max_term_width = WIDTH_MAX)]
+#[command(name = "etcd-manager", version = ::control::build_name(), max_term_width = WIDTH_MAX)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,

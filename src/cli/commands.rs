@@ -278,7 +278,7 @@ pub(crate) async fn dispatch(
         Command::MigrateV2(it) => Box::pin(migrate_v2::run(it, environment, ui)).await,
         Command::Plan(it) => plan::run(&it, environment, ui).await,
         Command::Check(it) => check::run(&it, environment, ui),
-        Command::Explain(it) => explain::run(&it, ui),
+        Command::Explain(it) => explain::run(&it, &environment.manual, ui),
         Command::Spec(it) => spec::run(&it, ui).await,
         Command::Edit(it) => Box::pin(edit::run(&it, environment, ui)).await,
         Command::Status(it) => status::run(&it, environment, ui).await,

@@ -16,7 +16,6 @@ mod certificates;
 mod commands;
 mod edit_spec;
 mod local_audit;
-mod manual;
 mod options;
 mod overview;
 mod requests;
@@ -25,5 +24,6 @@ mod ui;
 mod variables;
 
 pub use arguments::command;
-pub use ops::{environment::Environment, outcome::exit_codes};
+pub use control::set_build_name;
+pub use ops::{environment::Environment, manual::Manual, outcome::exit_codes};
 pub use run::run;

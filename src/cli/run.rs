@@ -48,8 +48,8 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
             return if error.use_stderr() { outcome::USAGE } else { outcome::OK };
         }
     };
-    let mut ui =
-        Ui::with_options(UiOptions { is_verbose: parsed.verbose, assumes_yes: parsed.yes });
+    let options = UiOptions { is_verbose: parsed.verbose, assumes_yes: parsed.yes };
+    let mut ui = Ui::with_options(options, environment.manual.clone());
     let selected = selection::check_selection(&command(), &matches);
     // A monitoring plugin has its own exit statuses, and prints nothing but its result.
     if let Command::Status(options) = &parsed.command

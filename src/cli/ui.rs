@@ -14,6 +14,7 @@ use base::{Clock, SystemClock};
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
 use ops::{
+    manual::Manual,
     outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
@@ -22,8 +23,6 @@ use spec::Diagnostic;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tonic::Streaming;
 use wire::agentpb::Progress;
-
-use crate::manual;
 
 /// The interval between progress updates on a terminal.
 const LIVE_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,6 +52,7 @@ pub(crate) struct Ui {
     pub(crate) cluster: String,
     /// If set, collects the lines that report a request's failure instead of printing them.
     withheld: Option<Vec<Progress>>,
+    manual: Manual,
     /// The page of the manual that was cited most recently.
     cited_page: Option<String>,
     progress_format: Output,
@@ -65,10 +65,10 @@ pub(crate) struct Ui {
 
 impl Ui {
     pub(crate) fn new() -> Self {
-        Self::with_options(UiOptions::default())
+        Self::with_options(UiOptions::default(), Manual::default())
     }
 
-    pub(crate) fn with_options(options: UiOptions) -> Self {
+    pub(crate) fn with_options(options: UiOptions, manual: Manual) -> Self {
         let started = SystemClock.now();
         Self {
             out: io::stdout(),
@@ -79,6 +79,7 @@ impl Ui {
             secrets: spec::redaction::ChangeFilter::default(),
             cluster: String::new(),
             withheld: None,
+            manual,
             cited_page: None,
             progress_format: Output::Text,
             started,
@@ -174,7 +175,7 @@ impl Ui {
     }
 
     fn note_cited_page(&mut self, text: &str) {
-        if let Some(page) = manual::cited_in(text) {
+        if let Some(page) = self.manual.cited_in(text) {
             self.cited_page = Some(page.to_owned());
         }
     }

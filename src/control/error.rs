@@ -7,7 +7,7 @@ use consensus::ConsensusError;
 use disk::CheckedError;
 use wal::WalError;
 
-use crate::{BUILD, entry::ENTRY_VERSION, state::Rejected};
+use crate::{build_name::build_name, entry::ENTRY_VERSION, state::Rejected};
 
 /// A failure of the control group.
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +50,9 @@ pub enum ControlError {
     /// A newer build wrote the entry or snapshot.
     #[error(
         "the control group uses features of a newer etcd-manager: control log entry {index} has \
-         version {version}, but this build ({BUILD}) supports only up to {ENTRY_VERSION}. Install \
-         the newer version on this host. The nodes on this host keep running"
+         version {version}, but this build ({build}) supports only up to {ENTRY_VERSION}. Install \
+         the newer version on this host. The nodes on this host keep running",
+        build = build_name()
     )]
     TooNew {
         /// The index of the entry, or of the snapshot that includes it.

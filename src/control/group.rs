@@ -417,7 +417,7 @@ impl Control {
 
 /// The entry that an embedded agent commits at startup.
 fn begins() -> Entry {
-    Entry::event(format!("agent {} started", crate::BUILD))
+    Entry::event(format!("agent {} started", crate::build_name::build_name()))
 }
 
 impl Group {

@@ -19,6 +19,7 @@
 mod addresses;
 mod applier;
 mod backup;
+mod build_name;
 mod divergence;
 mod drain;
 mod entry;
@@ -37,6 +38,7 @@ mod trust;
 
 pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
+pub use build_name::{build_name, set_build_name};
 pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
 pub use drain::{DRAIN_VERSION, Drain, DrainEntry, DrainPhase};
 pub use entry::{
@@ -57,9 +59,3 @@ pub use state::{
 };
 pub use storage::abandoned::AbandonedGroup;
 pub use trust::{ISSUED_MAX, TrustEntry, TrustRecord};
-
-/// The name of this build: `ETCD_MANAGER_BUILD` if it was set at compile time, else the version.
-pub const BUILD: &str = match option_env!("ETCD_MANAGER_BUILD") {
-    Some(build) => build,
-    None => env!("CARGO_PKG_VERSION"),
-};

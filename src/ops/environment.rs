@@ -8,6 +8,8 @@ use std::{
 use base::Clock;
 use disk::Disk;
 
+use crate::manual::Manual;
+
 /// The dependencies that `main` passes to every command.
 #[derive(Debug, Clone)]
 pub struct Environment {
@@ -17,6 +19,7 @@ pub struct Environment {
     pub clock: Arc<dyn Clock>,
     /// The environment variables that configure object stores.
     pub variables: bucket::Variables,
+    pub manual: Manual,
 }
 
 /// The directory in which `agent --auto` looks for `agent.toml` and `cluster.toml`.

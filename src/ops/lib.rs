@@ -16,6 +16,7 @@ pub mod drill;
 pub mod endpoints;
 pub mod environment;
 pub mod host_files;
+pub mod manual;
 pub mod migrate;
 pub mod migrate_v2;
 pub mod outcome;

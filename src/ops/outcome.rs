@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn every_exit_code_is_documented() {
-        let page = include_str!("../../docs/reference/exit-codes.md");
+        let page = &std::fs::read_to_string("../../docs/reference/exit-codes.md").unwrap();
         for (code, meaning) in exit_codes() {
             let row = format!("| {code} | {meaning} |");
             assert!(page.contains(&row), "docs/reference/exit-codes.md lacks: {row}");

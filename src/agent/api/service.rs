@@ -476,7 +476,7 @@ impl Agent for Service {
     async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
         let mut response = Response::new(HelloResponse {
             pid: i32::try_from(std::process::id()).unwrap_or(0),
-            version: control::BUILD.to_owned(),
+            version: control::build_name().to_owned(),
             host: self.router.cluster.host.name().unwrap_or_default().to_owned(),
         });
         let version = self.router.cluster.control.state().entry_version;

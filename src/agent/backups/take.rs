@@ -340,7 +340,7 @@ async fn store(
         confirmed_by: Some(confirmed_by),
         snapshot: content,
         stored: Content::default(),
-        build: control::BUILD.to_owned(),
+        build: control::build_name().to_owned(),
         manual: kind != BackupKind::Scheduled,
         pinned: kind == BackupKind::Pinned,
         unmanaged: None,

@@ -16,7 +16,7 @@ pub(super) async fn serve(
     describe: impl Fn() -> String + Clone + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
     let pid = i32::try_from(std::process::id()).unwrap_or_default();
-    let hello = HelloResponse { pid, version: control::BUILD.to_owned(), host };
+    let hello = HelloResponse { pid, version: control::build_name().to_owned(), host };
     let service = service_fn(move |request: http::Request<Body>| {
         let is_hello = request.uri().path() == "/agentpb.Agent/Hello";
         let answer =

@@ -245,7 +245,7 @@ pub(crate) async fn handshake(
     let agents = known.into_iter().map(|Contact { member, host, .. }| GroupAgent { member, host });
     GreetResponse {
         host: group.file.host.clone(),
-        version: control::BUILD.to_owned(),
+        version: control::build_name().to_owned(),
         member: local.member,
         membership: membership.into(),
         group: number,

@@ -142,7 +142,7 @@ async fn register(cluster: &AgentContext, group: &AgentGroup) {
     let mut own = AgentRecord {
         host: group.file.host.clone(),
         address: group.address(),
-        build: control::BUILD.to_owned(),
+        build: control::build_name().to_owned(),
         entry_version: ENTRY_VERSION,
     };
     let state = cluster.control.state();

@@ -48,7 +48,7 @@ async fn collect(cluster: &AgentContext) -> StatusFacts {
     };
     let agent = AgentReport {
         pid: std::process::id(),
-        version: control::BUILD.to_owned(),
+        version: control::build_name().to_owned(),
         state_dir: cluster.host.settings.state_dir.display().to_string(),
         host: cluster.host.name().unwrap_or_default().to_owned(),
     };

@@ -2,11 +2,14 @@
 
 use agent::layout::{Page, Tone, WIDTH};
 use clap::Args;
-use ops::outcome::{Failure, Outcome, USAGE};
+use ops::{
+    manual::Manual,
+    outcome::{Failure, Outcome, USAGE},
+};
 
-use crate::{manual, ui::Ui};
+use crate::ui::Ui;
 
-const PROBLEMS: &str = include_str!("../../../docs/reference/problems.md");
+const PROBLEMS: &str = "reference/problems.md";
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
@@ -15,23 +18,24 @@ pub(crate) struct Explain {
     code: Option<String>,
 }
 
-pub(crate) fn run(arguments: &Explain, ui: &mut Ui) -> Result<Outcome, Failure> {
+pub(crate) fn run(arguments: &Explain, manual: &Manual, ui: &mut Ui) -> Result<Outcome, Failure> {
     match &arguments.code {
-        Some(code) => match problem(code) {
+        Some(code) => match problem(manual, code) {
             Some(text) => ui.print(&text),
             None => {
                 // Unlike `print`, this adds no hint about the pages that the text cites.
-                ui.copy(page(code)?.as_bytes());
+                ui.copy(page(manual, code)?.as_bytes());
             }
         },
-        None => ui.print(&(list() + &problem_list())),
+        None => ui.print(&(list(manual) + &problem_list(manual))),
     }
     Ok(Outcome::Done)
 }
 
 /// The cells of each problem's row: code, severity, meaning, remedy and guide.
-fn problem_rows() -> impl Iterator<Item = [&'static str; 5]> {
-    let rows = PROBLEMS.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(") |"));
+fn problem_rows(manual: &Manual) -> impl Iterator<Item = [&'static str; 5]> {
+    let lines = manual.find(PROBLEMS).unwrap_or_default().lines();
+    let rows = lines.filter_map(|line| line.strip_prefix("| `")?.strip_suffix(") |"));
     rows.filter_map(|row| {
         let [code, severity, meaning, remedy, link] =
             Vec::from_iter(row.split(" | ")).try_into().ok()?;
@@ -40,10 +44,10 @@ fn problem_rows() -> impl Iterator<Item = [&'static str; 5]> {
 }
 
 /// Describes a problem. The code may have the brackets with which `status` prints it.
-fn problem(code: &str) -> Option<String> {
+fn problem(manual: &Manual, code: &str) -> Option<String> {
     let code = code.trim_matches(['[', ']']);
     let [code, severity, meaning, remedy, guide] =
-        problem_rows().find(|row| row[0].eq_ignore_ascii_case(code))?;
+        problem_rows(manual).find(|row| row[0].eq_ignore_ascii_case(code))?;
     let mut page = Page::new(WIDTH, false);
     for paragraph in
         [&format!("{code} ({severity})"), meaning, remedy, &format!("See docs/{guide}")]
@@ -54,20 +58,19 @@ fn problem(code: &str) -> Option<String> {
     Some(page.finish())
 }
 
-fn problem_list() -> String {
-    problem_rows().map(|[code, _, meaning, ..]| format!("{code:27}  {meaning}\n")).collect()
+fn problem_list(manual: &Manual) -> String {
+    problem_rows(manual).map(|[code, _, meaning, ..]| format!("{code:27}  {meaning}\n")).collect()
 }
 
 /// Each of these pages starts with the line `# CODE: title`.
-fn error_pages() -> impl Iterator<Item = &'static str> {
-    let pages = manual::PAGES.iter().filter(|(path, _)| path.starts_with("reference/errors/E-"));
-    pages.map(|(_, text)| *text)
+fn error_pages(manual: &Manual) -> impl Iterator<Item = &'static str> {
+    manual.pages("reference/errors/E-")
 }
 
 /// Finds a page by its error code, ignoring case, or by its path.
-fn page(name: &str) -> Result<&'static str, Failure> {
-    let found = error_pages().find(|page| heading(page).0.eq_ignore_ascii_case(name));
-    found.or_else(|| manual::find(name)).ok_or_else(|| {
+fn page(manual: &Manual, name: &str) -> Result<&'static str, Failure> {
+    let found = error_pages(manual).find(|page| heading(page).0.eq_ignore_ascii_case(name));
+    found.or_else(|| manual.find(name)).ok_or_else(|| {
         let text = format!(
             "unknown code or page {name:?}; run `etcd-manager explain` to list the codes, or `etcd-manager explain docs/SUMMARY.md` to list the pages"
         );
@@ -75,8 +78,8 @@ fn page(name: &str) -> Result<&'static str, Failure> {
     })
 }
 
-fn list() -> String {
-    let headings = error_pages().map(heading);
+fn list(manual: &Manual) -> String {
+    let headings = error_pages(manual).map(heading);
     headings.map(|(code, title)| format!("{code}  {title}\n")).collect()
 }
 
@@ -94,8 +97,19 @@ mod tests {
 
     use super::*;
 
+    fn reference_pages() -> Manual {
+        let errors = fs::read_dir("../../docs/reference/errors").unwrap();
+        let errors =
+            errors.map(|it| format!("reference/errors/{}", it.unwrap().file_name().display()));
+        Manual::new(errors.chain([PROBLEMS.to_owned()]).map(|path| {
+            let page = fs::read(format!("../../docs/{path}")).unwrap();
+            (&*path.leak(), &*page.leak())
+        }))
+    }
+
     #[test]
-    fn every_page_is_embedded_and_listed_and_has_a_cause_and_a_fix() {
+    fn every_page_is_listed_and_has_a_cause_and_a_fix() {
+        let manual = &reference_pages();
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors");
         let mut count = 0;
         for entry in fs::read_dir(directory).unwrap() {
@@ -105,31 +119,33 @@ mod tests {
                 continue;
             }
             let text = fs::read_to_string(&path).unwrap();
-            assert_eq!(page(code), Ok(text.as_str()), "{code}");
-            assert_eq!(page(&code.to_lowercase()), Ok(text.as_str()));
+            assert_eq!(page(manual, code), Ok(text.as_str()), "{code}");
+            assert_eq!(page(manual, &code.to_lowercase()), Ok(text.as_str()));
             assert!(text.contains("\n## Cause\n") && text.contains("\n## Fix\n"), "{code}");
-            assert!(list().lines().any(|line| line.starts_with(code)), "{code}");
+            assert!(list(manual).lines().any(|line| line.starts_with(code)), "{code}");
             count += 1;
         }
-        assert_eq!(list().lines().count(), count);
+        assert_eq!(list(manual).lines().count(), count);
     }
 
     #[test]
     fn every_problem_code_is_described_with_its_severity() {
+        let manual = &reference_pages();
         for code in ProblemCode::ALL {
             let heading = format!("{code} ({})\n", host::serde_name(&code.severity()));
             assert!(
-                problem(&format!("[{code}]")).is_some_and(|it| it.starts_with(&heading)),
+                problem(manual, &format!("[{code}]")).is_some_and(|it| it.starts_with(&heading)),
                 "{code}"
             );
         }
-        assert_eq!(problem_list().lines().count(), ProblemCode::ALL.len());
+        assert_eq!(problem_list(manual).lines().count(), ProblemCode::ALL.len());
     }
 
     #[test]
     fn an_unknown_code_is_a_usage_error_that_names_the_list() {
+        let manual = &reference_pages();
         for code in ["", "E-SPEC", "nonsense"] {
-            let failure = page(code).unwrap_err();
+            let failure = page(manual, code).unwrap_err();
             assert_eq!(failure.code, USAGE);
             assert!(failure.text.contains("`etcd-manager explain`"), "{}", failure.text);
         }

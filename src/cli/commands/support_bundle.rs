@@ -79,7 +79,7 @@ pub(crate) async fn run(
     let manifest = Manifest {
         archive: path.display().to_string(),
         created,
-        version: control::BUILD,
+        version: control::build_name(),
         files: contents.iter().filter(|(_, it)| it.is_ok()).map(|(name, _)| name).collect(),
         missing: contents
             .iter()

@@ -47,12 +47,12 @@ pub(crate) async fn run(arguments: &Version, ui: &mut Ui) -> Result<Outcome, Fai
     let (agents, nodes) = report.map(components).unwrap_or_default();
     if arguments.output == Output::Json {
         let document = serde_json::json!({
-            "version": control::BUILD, "agents": agents, "nodes": nodes, "error": error,
+            "version": control::build_name(), "agents": agents, "nodes": nodes, "error": error,
         });
         ui.line(&format!("{document:#}"));
         return Ok(Outcome::Done);
     }
-    ui.line(&format!("etcd-manager {}", control::BUILD));
+    ui.line(&format!("etcd-manager {}", control::build_name()));
     let row = |kind: &str, Component { name, version }| {
         vec![kind.to_owned(), name, version.unwrap_or_else(|| "no answer".to_owned())]
     };

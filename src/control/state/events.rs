@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn every_event_field_is_documented() {
-        let page = include_str!("../../../docs/reference/events-json.md");
+        let page = &std::fs::read_to_string("../../docs/reference/events-json.md").unwrap();
         let event = Event { requester: Some(String::new()), ..Event::default() };
         let event = serde_json::to_value(event).unwrap();
         let fields = event.as_object().unwrap();

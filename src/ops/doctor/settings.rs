@@ -3,10 +3,10 @@
 use agent::doctor::{Check, CheckStatus, Finding};
 use spec::{Binary, ClusterSpec, NodeSpec, RecoveryMode};
 
-use crate::doctor::survey::Survey;
+use crate::{doctor::survey::Survey, manual::Manual};
 
-/// Generated from the node's own table, which this crate cannot import.
-const NODE_FLAGS: &str = include_str!("../../../docs/etcd-node/flags.md");
+/// This page is generated from the node's own table, which this crate cannot import.
+const NODE_FLAGS: &str = "etcd-node/flags.md";
 
 pub(super) fn check(survey: &Survey<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -44,15 +44,17 @@ pub(super) fn check(survey: &Survey<'_>) -> Vec<Finding> {
                       new edits, or replace it with that output if it is outdated";
         findings.push(Finding::warning(Check::Settings, text, remedy));
     }
-    findings.extend(without_effect(spec));
+    findings.extend(without_effect(spec, &survey.environment.manual));
     if findings.is_empty() {
         findings.push(Finding::passed(Check::Settings, "no setting is known to have no effect"));
     }
     findings
 }
 
-fn without_effect(spec: &ClusterSpec) -> Vec<Finding> {
-    let mut unused: Vec<(String, String)> = spec.nodes.iter().flat_map(unused_flags).collect();
+fn without_effect(spec: &ClusterSpec, manual: &Manual) -> Vec<Finding> {
+    let flags_page = manual.find(NODE_FLAGS).unwrap_or_default();
+    let mut unused: Vec<(String, String)> =
+        spec.nodes.iter().flat_map(|node| unused_flags(node, flags_page)).collect();
     if spec.recovery.fence.is_some() && spec.recovery.mode != RecoveryMode::Auto {
         let reason = "only an automatic recovery runs it, and `mode` is not \"auto\"";
         unused.push(("[recovery] fence".to_owned(), reason.to_owned()));
@@ -67,12 +69,12 @@ fn without_effect(spec: &ClusterSpec) -> Vec<Finding> {
 }
 
 /// The node's flags that have no effect, each with the reason.
-fn unused_flags(node: &NodeSpec) -> Vec<(String, String)> {
+fn unused_flags(node: &NodeSpec, flags_page: &str) -> Vec<(String, String)> {
     let is_set = |name: &str| {
         let default = base::flags::find(name).map(|flag| flag.default);
         node.flags.get(name).is_some_and(|value| Some(value.as_str()) != default)
     };
-    let ignored = NODE_FLAGS.lines().filter_map(|row| {
+    let ignored = flags_page.lines().filter_map(|row| {
         let (name, rest) = row.strip_prefix("| `--")?.split_once('`')?;
         let reason = rest.split_once("| no effect: ")?.1.trim_end_matches([' ', '|']);
         (node.binary == Binary::InTree && is_set(name))
@@ -97,7 +99,10 @@ mod tests {
             let text = format!(
                 "[cluster]\nname = 'c'\n[defaults]\n{defaults}\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n"
             );
-            without_effect(&spec::parse("/cluster.toml".as_ref(), &text).unwrap().spec)
+            without_effect(
+                &spec::parse("/cluster.toml".as_ref(), &text).unwrap().spec,
+                &Manual::of_pages(&[NODE_FLAGS]),
+            )
         };
         assert_eq!(found(""), []);
         assert!(found("flags.enable-pprof = true")[0].text.contains("no Go profiles"));

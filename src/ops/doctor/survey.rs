@@ -69,7 +69,7 @@ pub struct HostResponse<T> {
 #[derive(Debug)]
 pub struct Survey<'a> {
     scope: &'a Scope,
-    environment: &'a Environment,
+    pub(crate) environment: &'a Environment,
     /// The operator's spec file, if there is one.
     pub file: Option<Result<Loaded, SpecErrors>>,
     /// This host's `agent.toml`, if there is one.

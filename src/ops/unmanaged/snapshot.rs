@@ -194,7 +194,7 @@ async fn take_from(
         confirmed_by: Some(votes.same),
         snapshot,
         stored: Content::default(),
-        build: control::BUILD.to_owned(),
+        build: control::build_name().to_owned(),
         manual: false,
         pinned: false,
         unmanaged: Some(Box::new(cluster)),

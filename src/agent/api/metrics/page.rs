@@ -76,7 +76,7 @@ pub(crate) async fn render(cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>
 fn agents(page: &mut Page, cluster: &AgentContext, state: &ControlState) {
     page.gauge("up", "Always 1 while the agent is running.", 1_u8);
     page.head("build_info", "gauge", "The agent's build.");
-    page.sample("build_info", &[("version", control::BUILD)], 1_u8);
+    page.sample("build_info", &[("version", control::build_name())], 1_u8);
     let leadership = cluster.control.leadership();
     let leads = u8::from(matches!(leadership, Leadership::Own(_)));
     page.gauge("control_leader", "Whether this agent is the leader agent.", leads);
@@ -462,7 +462,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_on_its_page_and_none_else() {
-        let page = include_str!("../../../../docs/reference/metrics.md");
+        let page = &std::fs::read_to_string("../../docs/reference/metrics.md").unwrap();
         let source = include_str!("page.rs");
         let source = source.split_once("#[cfg(test)]").unwrap().0;
         let named = |call: &str| -> Vec<String> {

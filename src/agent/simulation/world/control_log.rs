@@ -33,7 +33,7 @@ impl ControlLog {
             let record = AgentRecord {
                 host: host.clone(),
                 address: format!("{host}:2378"),
-                build: control::BUILD.to_owned(),
+                build: control::build_name().to_owned(),
                 entry_version: ENTRY_VERSION,
             };
             state.group.agents.insert(member, record);

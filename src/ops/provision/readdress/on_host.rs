@@ -134,7 +134,7 @@ async fn survey(file: &AgentFile, environment: &Environment) -> Result<Survey, F
     let (applied, lineage) = found.ok_or_else(|| Failure::failed("its agent has no cluster"))?;
     Ok(Survey {
         host: file.host.clone(),
-        builds: [control::BUILD.to_owned(), running],
+        builds: [control::build_name().to_owned(), running],
         cluster: lineage.uuid,
         epoch: lineage.epoch,
         revision: applied.revision,

@@ -100,7 +100,7 @@ pub async fn answer(
     environment: &Environment,
 ) -> ProbeResponse {
     let mut answer = ProbeResponse {
-        version: control::BUILD.to_owned(),
+        version: control::build_name().to_owned(),
         entry_version: control::ENTRY_VERSION,
         unix_ms: base::unix_ms(environment.clock.wall()),
         cannot_connect: connect(&request.connect).await,
