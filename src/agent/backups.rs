@@ -18,9 +18,11 @@ pub(crate) mod notes;
 mod remote;
 mod repair;
 pub(crate) mod replaced;
+mod retention_change;
 mod reverify;
 mod scrub;
 mod sources;
+mod space;
 mod stage;
 mod standby;
 mod take;
@@ -66,6 +68,8 @@ pub(crate) use copy::chunks;
 pub(crate) use deltas::{RecorderCheck, auth_state, flush, record_deltas, record_now};
 pub(crate) use inspect::{check_files, inspect};
 pub(crate) use repair::Repair;
+pub(crate) use retention_change::retention_risks;
+pub(crate) use space::SpaceBudget;
 pub(crate) use stage::stage;
 pub(crate) use take::BackupKind;
 pub(crate) use upload::Uploads;
@@ -144,6 +148,9 @@ impl Schedule {
     async fn round(&mut self, dirs: &BackupDirs) {
         let cluster = &dirs.cluster;
         let record = cluster.control.state().backup.clone().unwrap_or_default();
+        if std::mem::take(&mut cluster.backups.space.lock().has_improved) {
+            (self.failed, self.verified) = (None, None);
+        }
         self.maintain_directories(dirs, &record).await;
         self.triggers.review(dirs, &record).await;
         self.reverify.step(dirs, &record).await;

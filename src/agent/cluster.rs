@@ -3,6 +3,7 @@
 mod cadence;
 pub(crate) mod delta_state;
 pub(crate) mod host_answer;
+mod space_state;
 pub(crate) mod summaries;
 pub(crate) mod task_board;
 
@@ -280,6 +281,7 @@ pub(crate) struct Backups {
     pub(crate) summaries: Arc<Summaries>,
     /// The state of the delta recorder.
     pub(crate) deltas: Mutex<DeltaState>,
+    pub(crate) space: Mutex<space_state::SpaceState>,
     /// Wakes the recorder to store a delta now.
     pub(crate) next_delta: Notify,
     /// The upload state of each object store.

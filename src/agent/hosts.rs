@@ -99,6 +99,7 @@ pub(crate) async fn observe_here(
     if cluster.backups.deltas.lock().exchange(&mut facts) && spec.space.compact_percent.is_some() {
         cluster.backups.next_delta.notify_one();
     }
+    cluster.backups.space.lock().exchange(&mut facts);
     for (name, task) in cluster.tasks.all() {
         facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));
         facts.warnings.extend(task.warning());

@@ -86,6 +86,7 @@ pub(crate) async fn evidence(
     let snapshot = snapshot_of(cluster, request, &host)?;
     let preview =
         preview.with_snapshot(snapshot).map_err(|error| Status::not_found(error.to_string()))?;
+    let preview = Preview { skips_space_check: request.skip_space_check, ..preview };
     let mut view = View::of_preview(&preview, &observation);
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
@@ -298,7 +299,8 @@ async fn observe(
         restores: request.restores,
         bytes: request.snapshot_bytes,
     };
-    let preview = preview.with_snapshot(snapshot)?;
+    let preview =
+        Preview { skips_space_check: request.skip_space_check, ..preview.with_snapshot(snapshot)? };
     let observation = hosts::observe(cluster, spec).await;
     let view = View::of_preview(&preview, &observation);
     let old_agents = stock::old_agents(&cluster.control.state().group, spec, &preview);

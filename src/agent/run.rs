@@ -212,6 +212,7 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.drive::<Units>(cluster);
     tasks.drive::<backups::Schedule>(cluster);
     tasks.drive::<backups::Repair>(cluster);
+    tasks.drive::<backups::SpaceBudget>(cluster);
     tasks.drive::<backups::Conflicts>(cluster);
     tasks.drive::<backups::RecorderCheck>(cluster);
     tasks.drive::<backups::Uploads>(cluster);

@@ -239,7 +239,7 @@ impl Catalog {
         restorable_to(start, &self.usable_deltas())
     }
 
-    /// The estimated size of the snapshot at the end of a route.
+    /// The size of a route's snapshot and stored deltas. The state at its end may be larger or smaller.
     #[must_use]
     pub fn snapshot_bytes(&self, route: &Route<'_>) -> u64 {
         let deltas: Vec<_> = self.findings.lock().deltas.iter().flat_map(BTreeMap::clone).collect();

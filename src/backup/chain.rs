@@ -10,8 +10,6 @@ use crate::{delta::DeltaId, id::BackupId};
 const MERGED: usize = 60;
 /// Deltas of this size or more, stored or uncompressed, are not merged.
 pub(crate) const SMALL_BYTES: u64 = 1 << 20;
-/// The assumed compression ratio of a delta.
-const PACKED: u64 = 8;
 
 /// Returns the chain of deltas that continues from `from`, up to `until` or the first gap. Each
 /// step uses the delta that reaches furthest.
@@ -30,14 +28,12 @@ pub(crate) fn chain(from: BackupId, deltas: &[DeltaId], until: i64) -> Vec<Delta
     chain
 }
 
-/// Estimates how many bytes a chain adds to its base snapshot. `deltas` holds names and stored
-/// sizes.
-#[must_use]
-pub fn chain_bytes(from: BackupId, deltas: &[(DeltaId, u64)], until: i64) -> u64 {
+/// The stored size of a chain. `deltas` holds names and stored sizes.
+pub(crate) fn chain_bytes(from: BackupId, deltas: &[(DeltaId, u64)], until: i64) -> u64 {
     let names: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
     let chain: BTreeSet<DeltaId> = chain(from, &names, until).into_iter().collect();
     let packed = deltas.iter().filter(|(id, _)| chain.contains(id)).map(|(_, bytes)| bytes);
-    PACKED * packed.sum::<u64>()
+    packed.sum()
 }
 
 /// Returns the last state reachable from `from` without a gap.
@@ -52,7 +48,8 @@ pub(crate) fn restorable_to(from: BackupId, deltas: &[DeltaId]) -> BackupId {
 }
 
 /// Merges the deltas into unbroken runs, which name no file but reach the same states.
-pub(crate) fn runs(deltas: &[DeltaId]) -> Vec<DeltaId> {
+#[must_use]
+pub fn runs(deltas: &[DeltaId]) -> Vec<DeltaId> {
     let mut runs = deltas.to_vec();
     runs.sort_by_key(|delta| (delta.end.epoch, delta.after));
     runs.dedup_by(|next, run| {

@@ -35,6 +35,12 @@ pub struct DeltaId {
 }
 
 impl DeltaId {
+    /// Whether it ends at or before this state. Times are ignored.
+    #[must_use]
+    pub fn ends_by(&self, state: Option<BackupId>) -> bool {
+        state.is_some_and(|it| (self.end.epoch, self.end.revision) <= (it.epoch, it.revision))
+    }
+
     /// Whether the delta contains this revision.
     #[must_use]
     pub const fn contains(&self, epoch: u64, revision: i64) -> bool {

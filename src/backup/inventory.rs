@@ -33,6 +33,15 @@ pub struct Inventory {
     pub directory_id: Option<String>,
 }
 
+impl Inventory {
+    /// The size of the intact backups and the deltas.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        let backups = self.backups.iter().filter_map(Backup::whole).map(|it| it.stored.bytes);
+        backups.chain(self.deltas.iter().map(|(_, bytes)| *bytes)).sum()
+    }
+}
+
 /// A backup or a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileId {

@@ -14,6 +14,7 @@
 
 mod activity;
 mod backlog;
+pub mod budget;
 mod catalog;
 mod chain;
 mod compose;
@@ -45,7 +46,6 @@ mod sha256;
 mod snapshot;
 mod storage_version;
 mod store;
-mod trim;
 mod upload;
 mod usage;
 mod v2_keys;
@@ -56,11 +56,11 @@ pub use bolt::Packing;
 pub use catalog::{
     Catalog, Certainty, ClockReading, Conflict, Fault, Moment, Route, StateRange, TimeError,
 };
-pub use chain::chain_bytes;
+pub use chain::runs;
 pub use compose::{Base, History};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
-pub use free_space::{free_space, no_space, require_free_space};
+pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};
 pub use id::{BackupId, IdError, find};
 pub use inventory::{FileId, Inventory, ListedLocation};
 pub use keyring::{
@@ -88,7 +88,6 @@ pub use store::{
     Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, all_stores_in, cluster_of, stores_at,
     stores_below, stores_in,
 };
-pub use trim::Trim;
 pub use upload::{Step, Uploaded, Uploader};
 pub use usage::{
     KeyUsage, RevisionGap, UsageCounts, UsageOrder, UsagePeriod, UsageQuery, UsageRow,

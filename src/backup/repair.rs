@@ -25,7 +25,6 @@ use crate::{
     retention::{RetentionVerdict, evaluate},
     snapshot::damaged,
     store::{Backup, Store, if_found, set_aside_in},
-    trim::Trim,
 };
 
 /// Refills one directory.
@@ -39,8 +38,8 @@ pub struct Refill<'a> {
     pub rules: &'a BackupSpec,
     /// The state that this host's recorder has stored. Later deltas are left to the recorder.
     pub recorded: Option<BackupId>,
-    /// The deltas up to this backup were deleted to free disk space, and are not copied again.
-    pub trimmed: Option<BackupId>,
+    /// The disk space that copies of older history must leave free.
+    pub floor: u64,
     /// Distinguishes the temporary files of hosts that share the directory.
     pub host: &'a str,
     /// The Unix time.
@@ -192,7 +191,32 @@ impl Refill<'_> {
         }
         let evaluated = evaluate(&all, &own.deltas, self.rules, self.now_s).backups.into_iter();
         let kept = evaluated.filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
-        kept.map(|(backup, _)| backup.id).filter(|id| missing.contains(id)).collect()
+        let (latest, base) = (all.iter().map(|it| it.id).max(), self.base(&all));
+        let mut room = self.room();
+        let desired = kept.map(|(backup, _)| backup).filter(|it| missing.contains(&it.id));
+        let fitting = desired.filter(|backup| {
+            let replaces = own.backups.iter().any(|it| it.id == backup.id);
+            let fits = backup.bytes <= room;
+            room = room.saturating_sub(backup.bytes);
+            fits || replaces || [latest, base].contains(&Some(backup.id))
+        });
+        fitting.map(|backup| backup.id).collect()
+    }
+
+    /// The backup from which the latest state is restored. It and its deltas come before older history.
+    fn base(&self, backups: &[Backup]) -> Option<BackupId> {
+        backups
+            .iter()
+            .filter(|it| it.verified.is_some() || !self.rules.verify)
+            .map(|it| it.id)
+            .max()
+    }
+
+    /// The bytes of older history that may be copied.
+    fn room(&self) -> u64 {
+        let Store { disk, .. } = &self.target.store;
+        let free = self.target.store.dir().ancestors().find_map(|dir| disk.free_bytes(dir).ok());
+        free.unwrap_or(0).saturating_sub(self.floor)
     }
 
     /// The name is not that of a backup's file, so taking and pruning backups leave it alone.
@@ -288,13 +312,18 @@ impl Refill<'_> {
                 reached = revision;
             }
         }
-        chunks.retain(|(id, _)| !Trim::covers(self.trimmed, id));
         let mut all = [&target.inventory.deltas[..], &chunks].concat();
         all.sort_unstable();
         let pruned = evaluate(&target.inventory.backups, &all, self.rules, self.now_s).deltas;
+        chunks.retain(|(it, _)| pruned.iter().all(|(id, _)| id != it));
+        if chunks.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.room() {
+            let base = self.base(&target.inventory.backups);
+            let replaces =
+                |id: &DeltaId| target.inventory.quarantined.iter().any(|it| it.overlaps(id));
+            chunks.retain(|(id, _)| !id.ends_by(base) || replaces(id));
+        }
         let mut runs: Vec<DeltaId> = Vec::new();
-        for (chunk, _) in chunks.into_iter().filter(|(it, _)| pruned.iter().all(|(id, _)| id != it))
-        {
+        for (chunk, _) in chunks {
             match runs.last_mut() {
                 Some(run) if run.end.revision == chunk.after => run.end = chunk.end,
                 _ => runs.push(chunk),

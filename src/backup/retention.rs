@@ -46,6 +46,8 @@ impl fmt::Display for RetentionVerdict {
 }
 
 const PINNED: &str = "pinned by `migrate-v2`";
+const TOO_LARGE: &str = "exceeds `max-bytes`";
+const TOO_LARGE_LOCALLY: &str = "exceeds `max-local-bytes`";
 const NO_RULE: &str = "no retention rule matches";
 
 /// A rule that keeps the newest backup in each of the latest periods: its name, the number of
@@ -80,7 +82,7 @@ pub fn evaluate(
         pinned.map(|it| it.id).filter(|id| id.at_s >= oldest).collect();
     let mut backups = evaluate_all(candidates(backups), &desired.keep, now_s);
     keep_delta_bases(&mut backups, deltas, &desired.keep, now_s);
-    let deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);
+    let mut deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);
     // Pins come last, or an old pinned backup would keep all the deltas after it.
     for (_, verdict) in backups.iter_mut().filter(|(it, _)| pinned.contains(&it.id)) {
         match verdict {
@@ -88,7 +90,24 @@ pub fn evaluate(
             RetentionVerdict::Delete(_) => *verdict = RetentionVerdict::Keep(vec![PINNED]),
         }
     }
+    if desired.keep.max_bytes == desired.max_local_bytes {
+        let of_backups = backups.iter_mut().filter_map(|(_, verdict)| match verdict {
+            RetentionVerdict::Delete(reason) => Some(reason),
+            RetentionVerdict::Keep(_) => None,
+        });
+        let reasons = of_backups.chain(deltas.iter_mut().map(|(_, reason)| reason));
+        reasons.filter(|it| **it == TOO_LARGE).for_each(|it| *it = TOO_LARGE_LOCALLY);
+    }
     Evaluated { backups, deltas }
+}
+
+/// The backups that are kept for their own sake, rather than as the point of an hour or a day.
+pub(crate) fn protected(backups: &[Backup], rules: &Retention, now_s: u64) -> BTreeSet<BackupId> {
+    let rules = Retention { hourly: 0, daily: 0, weekly: 0, monthly: 0, ..rules.clone() };
+    let verdicts = evaluate_all(candidates(backups), &rules, now_s).into_iter();
+    let kept = verdicts.filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
+    let pinned = backups.iter().filter_map(Backup::whole).filter(|it| it.pinned);
+    kept.map(|(it, _)| it.id).chain(pinned.map(|it| it.id)).collect()
 }
 
 /// The backups that `new` displaces in a store without deltas. Those of other epochs are all kept.
@@ -189,7 +208,7 @@ fn evaluate_all(
         } else if candidate.id.at_s < oldest {
             RetentionVerdict::Delete("older than `max-age`")
         } else if is_too_large {
-            RetentionVerdict::Delete("exceeds `max-bytes`")
+            RetentionVerdict::Delete(TOO_LARGE)
         } else {
             RetentionVerdict::Keep(by_time)
         };
@@ -231,7 +250,7 @@ fn evaluate_deltas(
         } else if first.is_some_and(|first| delta.end <= first) {
             "older than `keep-deltas`"
         } else if above > 0 {
-            "exceeds `max-bytes`"
+            TOO_LARGE
         } else {
             continue;
         };

@@ -285,7 +285,7 @@ pub(crate) fn damaged(what: impl Into<String>) -> io::Error {
 
 pub(crate) fn bolt_error(error: bolt::BoltError) -> io::Error {
     match error {
-        bolt::BoltError::Read { source, .. } => source,
+        bolt::BoltError::Read { source, .. } | bolt::BoltError::Write { source, .. } => source,
         error => damaged(ErrorChain(&error).to_string()),
     }
 }

@@ -30,12 +30,13 @@ use std::{
     sync::Arc,
 };
 
+use base::limits::DISK_RESERVE;
 use bucket::Bucket;
 use disk::Disk;
 use parking_lot::Mutex;
 
 use self::names::dir_name;
-use crate::{delta::DeltaId, keyring::Keyring};
+use crate::{delta::DeltaId, free_space::WatchedDisk, keyring::Keyring};
 
 /// One cluster's backups in one location. Backups are written to directories, and an
 /// [`crate::Uploader`] copies them to object stores.
@@ -91,6 +92,12 @@ impl Store {
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {
         let url = bucket.url().to_string();
         Self { bucket: Some(bucket), ..Self::in_dir(disk, url.into()) }
+    }
+
+    /// Makes writes fail before they take the space that a member needs for its WAL.
+    #[must_use]
+    pub fn watched(&self) -> Self {
+        Self { disk: Arc::new(WatchedDisk::new(self.disk.clone(), DISK_RESERVE)), ..self.clone() }
     }
 
     /// Sets the keys for encryption and decryption.

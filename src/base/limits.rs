@@ -44,3 +44,13 @@ pub const fn scan_time(bytes: u64) -> Duration {
     const BYTES_PER_SECOND: u64 = 8 << 20;
     Duration::from_secs(bytes / BYTES_PER_SECOND)
 }
+
+/// The disk space that backups leave free, because a member's WAL may be on the same disk.
+pub const DISK_RESERVE: u64 = 256 << 20;
+
+/// The most disk space that building a member from a snapshot needs: the snapshot, the database, the
+/// database's temporary growth, and a new WAL.
+#[must_use]
+pub const fn rebuild_bytes(snapshot_bytes: u64) -> u64 {
+    snapshot_bytes.saturating_mul(3).saturating_add(192 << 20)
+}

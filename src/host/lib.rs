@@ -78,7 +78,7 @@ pub use tasks::leader::{
 
 pub use recovery::promise::follow_fences;
 pub use recovery::rebuild::{
-    ImageFacts, LogImage, Salvager, SeedLog, image_chunks, rebuild_bytes, recovery_token,
+    ImageFacts, LogImage, Salvager, SeedLog, image_chunks, recovery_token,
 };
 pub use recovery::scratch_member::backups::{
     ExpectedState, OwnServerError, SNAPSHOT_LOG, try_backup, try_own_server, try_snapshot,
@@ -87,6 +87,7 @@ pub use recovery::scratch_member::{Restored, StoreFacts};
 pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_request,
 };
+pub use recovery::watched_tool::RECOVERY_RESERVE;
 pub use storage::transfer::{Chunks, TransferError, read_chunks, write_chunks};
 pub use storage::v2_keys::{cluster_in, node_v2_keys, running_v2_keys, v2_keys_in};
 pub use tasks::hooks::{HOOK_PATH, hook_of, run_hook};

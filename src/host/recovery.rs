@@ -13,3 +13,4 @@ pub(crate) mod rebuild;
 pub(crate) mod scratch_member;
 pub(crate) mod stock;
 pub(crate) mod voters;
+pub(crate) mod watched_tool;

@@ -276,8 +276,9 @@ fn restore(
     })
 }
 
+/// Checks the space for a snapshot and a database of its size. Their writers watch for the rest.
 fn require_space(bytes: u64, scratch: &Path, environment: &Environment) -> Result<(), Failure> {
-    backup::require_free_space(&*environment.disk, scratch, host::rebuild_bytes(bytes))
+    backup::require_free_space(&*environment.disk, scratch, 2 * bytes)
         .map_err(|error| Failure::failed(format!("{error}. Set TMPDIR to another directory")))
 }
 

@@ -5,7 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use base::Clock;
+use backup::WatchedDisk;
+use base::{Clock, limits::DISK_RESERVE};
 use disk::Disk;
 
 use crate::manual::Manual;
@@ -20,6 +21,13 @@ pub struct Environment {
     /// The environment variables that configure object stores.
     pub variables: bucket::Variables,
     pub manual: Manual,
+}
+
+impl Environment {
+    /// The disk for temporary files. It leaves room for the WAL of an etcd that may run on this machine.
+    pub(crate) fn watched_disk(&self) -> WatchedDisk {
+        WatchedDisk::new(self.disk.clone(), DISK_RESERVE)
+    }
 }
 
 /// The directory in which `agent --auto` looks for `agent.toml` and `cluster.toml`.

@@ -30,7 +30,7 @@ use self::{
     admission::{may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
     epoch::{check_epoch, check_time},
-    source::{Readable, RestoreSource, check_free_space},
+    source::{Readable, RestoreSource, rehearse},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
@@ -77,6 +77,8 @@ pub struct RestoreRequest {
     pub again: bool,
     /// The operator confirms that no reachable host was reverted to an earlier state.
     pub trust_records: bool,
+    /// Start even if a host has less free disk space than the estimate.
+    pub skip_space_check: bool,
     /// Do not ask before weakening access control.
     pub allow_weaker_auth: bool,
     /// Read the files and check that the restore is possible, and change nothing.
@@ -149,6 +151,10 @@ async fn restore_cluster(
         upload::check(&mut agent, source.bytes()).await?;
     } else if is_remote {
         upload::clear(&mut agent).await?;
+    }
+    if arguments.dry_run && arguments.skip_space_check {
+        reporter.error("dry run: the restore can start, but the hosts may run out of disk space. Run the command without --dry-run to try it");
+        return Ok(Outcome::Done);
     }
     if arguments.dry_run {
         reporter.error(
@@ -250,21 +256,26 @@ impl<'a> Job<'a> {
         let Self { arguments, spec, backups, is_new, environment } = *self;
         let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
         let is_latest = arguments.selector.is_latest() && arguments.source.from.is_none();
-        let found = if is_new {
+        // The size of a backed-up state is known only once it has been read.
+        let is_backup = matches!(source, RestoreSource::Backup(_));
+        let (bytes, has_v2) =
+            (if is_backup { 0 } else { source.bytes() }, self.v2(&source).is_some());
+        let mut found = if is_new {
             may_form(agent, spec).await.map(|()| None)
         } else {
-            may_begin(agent, source.bytes(), self.v2(&source).is_some(), Some(arguments))
-                .await
-                .and_then(|found| {
-                    if found.serves && is_latest && matches!(source, RestoreSource::Backup(_)) {
-                        return Err(Failure::new(USAGE, HAS_LATEST));
-                    }
-                    Ok(Some(found))
-                })
+            may_begin(agent, bytes, has_v2, Some(arguments)).await.and_then(|found| {
+                if found.serves && is_latest && is_backup {
+                    return Err(Failure::new(USAGE, HAS_LATEST));
+                }
+                Ok(Some(found))
+            })
         };
         // A restore that is refused anyway is announced without reading its files.
         let (source, file) =
             if found.is_ok() { self.read(source, reporter)? } else { (source, None) };
+        if is_backup && matches!(found, Ok(Some(_))) {
+            found = may_begin(agent, source.bytes(), has_v2, Some(arguments)).await.map(Some);
+        }
         if let (RestoreSource::Backup(point), None, Some(lineage)) =
             (&source, &arguments.source.from, &lineage)
             && let Some(text) = check_epoch(point.manifest.id, lineage, is_latest)?
@@ -318,16 +329,14 @@ impl<'a> Job<'a> {
         }
         let Self { arguments, spec, backups, environment, .. } = *self;
         let read = |point: &RestorePoint<'a>| {
-            if !arguments.dry_run {
-                let source = RestoreSource::Backup(point.clone());
-                return source
-                    .as_file(backups, spec, arguments.discard_v2_keys, environment)
-                    .map(Some);
+            if arguments.dry_run {
+                return Ok((rehearse(point, backups, spec, environment)?, None));
             }
-            check_free_space(spec, point, &*environment.disk)?;
-            Ok(backups.catalog.check(&point.route()).map(|()| None)?)
+            let source = RestoreSource::Backup(point.clone());
+            let file = source.as_file(backups, spec, arguments.discard_v2_keys, environment)?;
+            Ok((file.bytes(environment)?, Some(file)))
         };
-        let (point, file) = choose_and_read(backups, self.request(), |point| {
+        let (point, (bytes, file)) = choose_and_read(backups, self.request(), |point| {
             // Like the announcement, this goes to standard error even with `--output json`.
             reporter.start_progress(Output::Text);
             let (catalog, revision) = (&backups.catalog, point.state.revision);
@@ -343,7 +352,7 @@ impl<'a> Job<'a> {
         for fault in fault_lines(&backups.catalog) {
             reporter.error(&format!("warning: used other files because of {fault}"));
         }
-        Ok((RestoreSource::Backup(point), file))
+        Ok((RestoreSource::Backup(RestorePoint { bytes, ..point }), file))
     }
 
     /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
@@ -393,6 +402,7 @@ async fn run_restore(
         snapshot_host: snapshot.host.clone(),
         snapshot_bytes: snapshot.bytes,
         trust_records: arguments.trust_records,
+        skip_space_check: arguments.skip_space_check,
         ..RecoverRequest::default()
     };
     let interrupted = "interrupted. If `etcd-manager events` shows that it has started, the restore continues: run the same command to follow it. Otherwise nothing was changed";

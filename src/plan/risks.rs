@@ -14,8 +14,8 @@ use crate::{
     view::{Mark, PlanView, Risk},
 };
 
-/// The newest control entry version that the previous release reads.
-const PREVIOUS_ENTRY_VERSION: u32 = 17;
+/// Earlier releases, the latest first, with the newest control entry version that each reads.
+const RELEASES: [(&str, u32); 2] = [("1.1", 18), ("1.0", 17)];
 
 fn loss(setting: impl Into<String>, text: impl Into<String>) -> Risk {
     Risk { mark: Mark::Destructive, text: text.into(), asks: true, setting: setting.into() }
@@ -86,11 +86,14 @@ pub(crate) fn irreversible(
         Some(Risk { mark: Mark::Irreversible, asks: to > newest, ..loss("defaults.binary", text) })
     };
     let mut found: Vec<Risk> = next.nodes.iter().filter_map(upgrade).collect();
-    if (log_version..next.entry_version).contains(&PREVIOUS_ENTRY_VERSION) {
-        let text = "ends the way back to the previous release of etcd-manager, which cannot read \
-            a new key of this spec (docs/reference/earlier-builds.md)";
-        found.push(Risk { mark: Mark::Irreversible, asks: false, ..loss("", text) });
-    }
+    let ended =
+        RELEASES.iter().find(|(_, reads)| (log_version..next.entry_version).contains(reads));
+    found.extend(ended.map(|(release, _)| {
+        Risk::irreversible(format!(
+            "ends the way back to etcd-manager {release}, which cannot read a new key of this spec \
+             (docs/reference/earlier-builds.md)"
+        ))
+    }));
     found
 }
 
@@ -163,6 +166,14 @@ fn lost_backups(old: &BackupSpec, new: &BackupSpec) -> Vec<Risk> {
             found.push(loss("backup.include-ca", format!("lets the key {key} decrypt the CA")));
         }
     }
+    if new.fit_disk && !old.fit_disk {
+        found.push(loss(
+            "backup.fit-disk",
+            "lets hosts delete older backups if their disks are short of space",
+        ));
+    }
+    let local_limit = old.for_dirs().keep.max_bytes.unwrap_or(u64::MAX);
+    let lowers_local = new.max_local_bytes.is_some_and(|it| it < local_limit);
     let (old, new) = (&old.keep, &new.keep);
     for (key, is_lower) in [
         ("keep-last", new.last < old.last),
@@ -171,6 +182,7 @@ fn lost_backups(old: &BackupSpec, new: &BackupSpec) -> Vec<Risk> {
         ("keep-weekly", new.weekly < old.weekly),
         ("keep-monthly", new.monthly < old.monthly),
         ("keep-deltas", new.deltas < old.deltas),
+        ("max-local-bytes", lowers_local),
         ("max-age", new.max_age.unwrap_or(Duration::MAX) < old.max_age.unwrap_or(Duration::MAX)),
         ("max-bytes", new.max_bytes.unwrap_or(u64::MAX) < old.max_bytes.unwrap_or(u64::MAX)),
     ] {

@@ -33,6 +33,12 @@ pub struct Risk {
 }
 
 impl Risk {
+    /// A consequence that `apply` announces without a question.
+    #[must_use]
+    pub const fn irreversible(text: String) -> Self {
+        Self { mark: Mark::Irreversible, text, asks: false, setting: String::new() }
+    }
+
     pub(crate) fn concerns(&self, key: &str) -> bool {
         key.strip_prefix(&self.setting).is_some_and(|it| it.is_empty() || it.starts_with('.'))
     }

@@ -38,6 +38,10 @@ pub struct BackupSpec {
     /// The interval between deltas. `None` disables them.
     pub deltas: Option<Duration>,
     pub keep: Retention,
+    /// The size limit for each directory, if it is below `keep.max_bytes`.
+    pub max_local_bytes: Option<u64>,
+    /// Whether backups may be deleted from a directory whose disk is short of space.
+    pub fit_disk: bool,
 }
 
 impl BackupSpec {
@@ -49,7 +53,14 @@ impl BackupSpec {
         if self.is_staging {
             rules.keep = Retention { daily: 0, weekly: 0, monthly: 0, ..rules.keep };
         }
+        rules.keep.max_bytes = self.max_local_bytes.or(self.keep.max_bytes);
         rules
+    }
+
+    /// Whether both keep the same backups, in directories and in object stores.
+    #[must_use]
+    pub fn has_retention_of(&self, other: &Self) -> bool {
+        self.keep == other.keep && self.for_dirs().keep == other.for_dirs().keep
     }
 
     /// The object stores that `before` did not name, or reached with a different credentials file.
@@ -126,7 +137,7 @@ pub struct Retention {
     pub monthly: u32,
     /// Older backups are deleted.
     pub max_age: Option<Duration>,
-    /// The size limit per directory. The oldest backups are deleted first.
+    /// The size limit per destination. The oldest backups are deleted first.
     pub max_bytes: Option<u64>,
     /// How long deltas are kept.
     pub deltas: Duration,

@@ -243,6 +243,8 @@ fn a_table_needs_the_build_that_knows_it_even_if_it_is_empty() {
         ("[auth]", 4),
         ("[recovery]", 7),
         ("[supervise]\nrestart-hung-after = '1m'", 18),
+        ("[backup]\nto = '/b'\nfit-disk = true", 19),
+        ("[backup]\nto = '/b'\nmax-local-bytes = '1GiB'", 19),
         ("[space]\ncompact-percent = 60", 18),
         ("[space]\n# auto = true", 10),
         ("[backup]\nto = \"/b\"\njitter = \"1s\"", 10),

@@ -12,7 +12,8 @@ use std::{
         process::{CommandExt, ExitStatusExt},
     },
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Command, Output, Stdio},
+    sync::mpsc,
     time::Duration,
 };
 
@@ -231,11 +232,48 @@ fn run_inspector(
 /// The command cannot be run or fails. The message is its stderr; the kind is `Interrupted` if a
 /// signal killed it.
 pub fn tool(program: &Path, arguments: &[String]) -> io::Result<Vec<u8>> {
+    tool_while(program, arguments, &|| Ok(()))
+}
+
+/// Collects a child's output, and kills the child as soon as `check` fails.
+fn output_while(mut child: Child, check: &dyn Fn() -> io::Result<()>) -> io::Result<Output> {
+    const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+    fn read(pipe: Option<impl io::Read>, _open: mpsc::SyncSender<()>) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        pipe.map(|mut pipe| pipe.read_to_end(&mut content)).transpose()?;
+        Ok(content)
+    }
+    let (out, err, (open, closed)) =
+        (child.stdout.take(), child.stderr.take(), mpsc::sync_channel(0));
+    std::thread::scope(|scope| {
+        let also_open = open.clone();
+        let readers = [scope.spawn(|| read(out, open)), scope.spawn(|| read(err, also_open))];
+        let mut checked = Ok(());
+        while checked.is_ok()
+            && closed.recv_timeout(CHECK_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
+        {
+            checked = check().or_else(|error| child.kill().and(Err(error)));
+        }
+        let status = child.wait()?;
+        let [stdout, stderr] =
+            readers.map(|it| it.join().unwrap_or_else(|it| std::panic::resume_unwind(it)));
+        checked.and_then(|()| check())?;
+        Ok(Output { status, stdout: stdout?, stderr: stderr? })
+    })
+}
+
+/// Like [`tool`], but fails as soon as `check` does. It is called while the command runs, and after it.
+pub fn tool_while(
+    program: &Path,
+    arguments: &[String],
+    check: &dyn Fn() -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
     let mut command = Command::new(program);
     command.args(arguments).env_clear().current_dir("/").stdin(Stdio::null());
     in_own_session(&mut command, None);
     end_with_parent(&mut command);
-    let output = command.output()?;
+    let output =
+        output_while(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?, check)?;
     if output.status.success() {
         return Ok(output.stdout);
     }

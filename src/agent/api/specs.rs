@@ -63,7 +63,13 @@ pub(super) async fn plan(
     if is_reader {
         excuse_unchecked_programs(&mut plan, &observation);
     }
-    let review = protection::review(&state, &loaded, &plan, &observation);
+    let mut review = protection::review(&state, &loaded, &plan, &observation);
+    match backups::retention_risks(cluster, &loaded.spec).await {
+        Some(risks) if risks.is_empty() => {
+            backup_notes += "The new retention deletes no backup now.\n";
+        }
+        risks => review.risks.extend(risks.into_iter().flatten()),
+    }
     let json = if is_reader || review.has_secrets() {
         redact_plan(&mut plan, &readers::filter(cluster, &text))?
     } else {

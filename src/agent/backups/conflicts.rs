@@ -19,7 +19,7 @@ use super::{
     dirs::BackupDirs,
     error::BackupError,
     remote,
-    repair::{announce, location, with_refill},
+    repair::{announce, with_refill},
 };
 use crate::{
     admission::Operation,
@@ -142,7 +142,7 @@ async fn replace(dirs: &BackupDirs, backup: &Manifest) -> Result<(), BackupError
         let copied: i64 = refilled.iter().map(|run| run.end.revision - run.after).sum();
         let text = format!(
             "{}: backup {} contradicts delta {first}{more}, probably recorded from a corrupt member. Renamed to *.wrong; revisions copied from other sources: {copied}",
-            location(dirs, store),
+            dirs.location(store),
             backup.id
         );
         announce(&dirs.cluster, text).await;

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use backup::{BackupId, Manifest, Store, require_free_space};
+use backup::{BackupId, Manifest, Store, WatchedDisk};
 use control::{BackupRecord, TakenBackup};
 use futures::{StreamExt as _, stream::BoxStream};
 use tokio::time::timeout;
@@ -87,10 +87,11 @@ async fn fetch(
     let dir = store.dir();
     let (started, disk, host) = (store.clone(), dirs.disk(), dirs.host.clone());
     let bytes = manifest.stored.bytes;
+    let disk = WatchedDisk::new(disk, cluster.backups.space.lock().budget(dir).for_member());
     let begin = dirs.work(dir, move || {
         // This also removes the files of an earlier attempt, before the space check.
         let part = started.begin(id, &host)?;
-        require_free_space(&*disk, started.dir(), bytes).map(|()| part)
+        disk.left_after(started.dir(), bytes).map(|_| part)
     });
     let part = begin.await?;
     let parts = chunks.map(|chunk| match chunk {

@@ -6,7 +6,6 @@
 mod audit;
 mod auth;
 mod directories;
-mod disk_space;
 mod endpoints;
 pub(crate) mod flush;
 mod handover;

@@ -170,6 +170,12 @@ impl BackupDirs {
         all
     }
 
+    /// Names a store in a message. A directory gets this host's name.
+    pub(super) fn location(&self, store: &Store) -> String {
+        let host = self.cluster.host.name().filter(|_| store.is_local());
+        format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.dir().display())
+    }
+
     /// A temporary path that is unique to this host and cluster.
     pub(super) fn temporary(&self, name: &str) -> PathBuf {
         let cluster: String = self.uuid.chars().take(8).collect();

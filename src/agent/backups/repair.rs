@@ -10,7 +10,6 @@ use std::{
 
 use backup::{
     BackupId, Catalog, DeltaId, FileId, ListedLocation, PolledDirectory, Refill, Refilled, Store,
-    Trim,
 };
 use control::Entry;
 use host::problem::ProblemCode;
@@ -23,6 +22,7 @@ use super::{
     dirs::BackupDirs,
     error::BackupError,
     scrub::{Scrub, stamps},
+    space::refill_floor,
     verify::verify_and_log,
 };
 use crate::{
@@ -51,6 +51,8 @@ struct Directory {
     compared: (BTreeSet<BackupId>, Vec<DeltaId>),
     /// The time of the last comparison, and the pause after it.
     paused: Option<(Instant, Duration)>,
+    /// Whether the disk had room for older history at the last comparison.
+    had_room: bool,
     /// Files that cannot be read, with the reason.
     unreadable: BTreeMap<FileId, String>,
     /// Why the last refill was incomplete.
@@ -111,7 +113,7 @@ impl Directory {
         self.lost.extend(lost.into_iter().map(|id| (id, Instant::now())));
         if !self.lost.is_empty() {
             let through = trimmed(dirs, &source.store);
-            self.lost.retain(|(id, _)| !Trim::covers(through, id));
+            self.lost.retain(|(id, _)| !id.ends_by(through));
             let catalog = Catalog::new(vec![source.clone()]);
             self.lost.retain(|(id, noticed)| {
                 let reached = catalog.restorable_from(BackupId { revision: id.after, ..id.end });
@@ -152,7 +154,9 @@ impl Directory {
 
         let intact = source.inventory.backups.iter().filter_map(|it| Some(it.whole()?.id));
         let now = (intact.collect(), source.gaps(recorded));
-        let has_changed = now != self.compared || !report.damage.is_empty();
+        let has_room = dirs.cluster.backups.space.lock().roomy.contains(store.dir());
+        let has_new_room = !std::mem::replace(&mut self.had_room, has_room) && has_room;
+        let has_changed = has_new_room || now != self.compared || !report.damage.is_empty();
         if !has_changed && self.paused.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return Ok(());
         }
@@ -206,7 +210,7 @@ pub(super) async fn scrub(
         Ok(report)
     });
     let mut report = report.await?;
-    let location = location(dirs, &source.store);
+    let location = dirs.location(&source.store);
     report.damage.iter_mut().for_each(|damage| *damage = format!("{location}: {damage}"));
     if let [first, more @ ..] = &*report.damage {
         let more =
@@ -240,7 +244,7 @@ pub(super) async fn refill(
         lost.push(format!("{more} more"));
     }
     let summary = (!lost.is_empty()).then(|| {
-        format!("{}: refilled {} from other copies", location(dirs, store), lost.join(", "))
+        format!("{}: refilled {} from other copies", dirs.location(store), lost.join(", "))
     });
     if let Some(summary) = &summary {
         announce(cluster, summary.clone()).await;
@@ -291,7 +295,8 @@ pub(super) async fn with_refill<T: Send + 'static>(
     work: impl FnOnce(&Refill<'_>) -> T + Send + 'static,
 ) -> Result<T, BackupError> {
     let (listed, catalog, host) = (store.clone(), catalog.clone(), dirs.host.clone());
-    let (rules, recorded, trimmed) = (dirs.spec.for_dirs(), recorded(dirs), trimmed(dirs, store));
+    let (rules, recorded, floor) =
+        (dirs.spec.for_dirs(), recorded(dirs), refill_floor(dirs, store).await);
     let now_s = dirs.cluster.now_ms() / 1000;
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
     let done = dirs.work_on(store.dir(), bytes, move || {
@@ -301,7 +306,7 @@ pub(super) async fn with_refill<T: Send + 'static>(
             catalog: &catalog,
             rules: &rules,
             recorded,
-            trimmed,
+            floor,
             host: &host,
             now_s,
         }))
@@ -338,11 +343,6 @@ fn total_bytes(source: &ListedLocation) -> u64 {
     let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
     let deltas = source.inventory.deltas.iter().map(|(_, bytes)| *bytes);
     backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()
-}
-
-pub(super) fn location(dirs: &BackupDirs, store: &Store) -> String {
-    let host = dirs.cluster.host.name().filter(|_| store.is_local());
-    format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.dir().display())
 }
 
 /// Logs the text, and adds it to the events if the agents have a quorum.

@@ -350,14 +350,9 @@ async fn store(
     for store in &dirs.stores {
         let dir = store.dir();
         progress.step(format!("writing the backup to {}", dir.display())).await;
-        let (file, draft, disk) = (file.clone(), draft.clone(), dirs.disk());
-        let (to, host) = (store.clone(), dirs.host.clone());
-        let put = dirs.work_on(dir, draft.snapshot.bytes, move || {
-            // This removes the files of an earlier attempt, before the space check.
-            to.begin(draft.id, &host)?;
-            require_free_space(&*disk, to.dir(), draft.snapshot.bytes)?;
-            to.put(&file, draft, &host)
-        });
+        let (file, draft, to, host) =
+            (file.clone(), draft.clone(), store.watched(), dirs.host.clone());
+        let put = dirs.work_on(dir, draft.snapshot.bytes, move || to.put(&file, draft, &host));
         match put.await {
             Ok(manifest) => {
                 if stored.is_none() {

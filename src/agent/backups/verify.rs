@@ -7,9 +7,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{
-    BackupId, History, Manifest, Store, V2Facts, Verified, chain_bytes, require_free_space,
-};
+use backup::{BackupId, History, Manifest, Store, V2Facts, Verified, require_free_space};
 use base::{Revision, VerificationLevel};
 use client::KvHash;
 use control::BackupEntry;
@@ -365,11 +363,11 @@ async fn restored(
 ) -> Result<Restored, Fault> {
     dirs.clear_temporary().await.map_err(Fault::OfHost)?;
     let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
-    let (packed, what, to) = (store.clone(), manifest.clone(), file.clone());
+    let (packed, what, to) = (store.watched(), manifest.clone(), file.clone());
     let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
     let unpack = dirs.work_on(&dirs.scratch, manifest.snapshot.bytes, move || {
-        let deltas = chain_bytes(what.id, &packed.deltas()?, revision);
-        require_free_space(&*disk, &scratch, host::rebuild_bytes(what.snapshot.bytes + deltas))?;
+        // The size of the rest is not known yet, so its writers watch the free space.
+        require_free_space(&*disk, &scratch, what.snapshot.bytes)?;
         Ok(packed.unpack_at(&what, revision, History::Kept, &to))
     });
     classify(unpack.await)?;

@@ -1,14 +1,11 @@
 //! The progress and the problems of this host's delta recorder, and the warnings that follow from them. The recorder and the backup
 //! schedule write this state; `status` reads it. Warnings depend on the time of the last progress, so a recorder that hangs is reported too.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::time::{Duration, UNIX_EPOCH};
 
 use backup::BackupId;
 use client::AuthState;
-use host::{HostFacts, problem::Problem};
+use host::HostFacts;
 
 /// A problem is not reported before it has lasted this long: restarts and elections take less.
 const GRACE_MS: u64 = 30_000;
@@ -47,12 +44,8 @@ pub(crate) struct DeltaState {
     pub(crate) auth_uncaptured_ms: Option<u64>,
     /// Why changes to access control cannot be observed.
     pub(crate) auth_failure: Option<Failure>,
-    /// The last known database size of each node on this host.
-    pub(crate) db_bytes: BTreeMap<String, u64>,
     /// The largest share of a quota that those nodes use, in twentieths.
     pub(crate) quota_share: Option<u64>,
-    /// One warning for each directory whose deltas were deleted early to free disk space.
-    pub(crate) trimmed: Vec<Problem>,
 }
 
 /// When the next delta is due.
@@ -103,15 +96,12 @@ impl DeltaState {
         self.epoch.map(|epoch| BackupId { epoch, revision: self.revision, at_s: 0 })
     }
 
-    /// Adds the recorder's state to the host's facts, and takes the members' sizes from them.
-    /// Returns whether they use a larger share of the quota than before. A delta should then be
+    /// Adds the recorder's state to the host's facts.
+    /// Returns whether its members use a larger share of the quota than before. A delta should then be
     /// stored at once, because early compaction waits for it.
     pub(crate) fn exchange(&mut self, facts: &mut HostFacts) -> bool {
         facts.recorded = self.epoch.map(|epoch| (epoch, self.revision));
-        facts.warnings.extend(self.trimmed.iter().map(Problem::to_string));
-        facts.problems.extend(self.trimmed.iter().cloned());
         let reports = &facts.reports;
-        self.db_bytes.extend(reports.iter().filter_map(|it| Some((it.name.clone(), it.db_bytes?))));
         let shares =
             reports.iter().filter_map(|it| it.db_in_use_bytes?.checked_div(it.quota_bytes? / 20));
         shares.max().is_some_and(|now| self.quota_share.replace(now).is_some_and(|was| was < now))

@@ -10,7 +10,7 @@ use base::{
 };
 use control::recovery::{Addresses, REPAIR_VERSION, RecoveryRequest, SnapshotFile};
 use futures::future::join_all;
-use host::{VoterPreview, rebuild_bytes};
+use host::{RECOVERY_RESERVE, VoterPreview};
 use lineage::{Attempt, RecordTrust, VoterReport};
 use plan::Observation;
 use spec::ClusterSpec;
@@ -31,8 +31,10 @@ pub(crate) struct Preview {
     pub(crate) reports: BTreeMap<MemberId, VoterReport>,
     /// The voters whose process is running.
     pub(crate) running: Vec<MemberId>,
-    /// The size of the largest database, or of the backup if that is larger.
+    /// The size of the snapshot to restore, or else of the largest database or snapshot.
     pub(crate) store_bytes: u64,
+    /// Whether the operator has overridden the estimate of the disk space.
+    pub(crate) skips_space_check: bool,
     /// An epoch above every reported or recorded one.
     pub(crate) next_epoch: Epoch,
 }
@@ -78,7 +80,7 @@ impl Preview {
                 }
             });
         }
-        self.store_bytes = self.store_bytes.max(bytes);
+        self.store_bytes = if restores { bytes } else { self.store_bytes.max(bytes) };
         self.request.snapshot =
             Some(SnapshotFile { host: host.to_owned(), path: path.to_owned(), restores });
         Ok(self)
@@ -162,7 +164,15 @@ pub(crate) async fn ask_all_hosts(
     if !spec.recovery.boot_check && cluster.control.state().group.understands(REPAIR_VERSION) {
         request.trust = records::default_trust(&request, attempt, &reports);
     }
-    Ok(Preview { request, attempt, reports, running, store_bytes, next_epoch })
+    Ok(Preview {
+        request,
+        attempt,
+        reports,
+        running,
+        store_bytes,
+        skips_space_check: false,
+        next_epoch,
+    })
 }
 
 /// The value of [`RecoveryRequest::etcd_version`]: the spec's, or else the oldest voter's.
@@ -191,6 +201,7 @@ async fn ask_host(
 pub(crate) fn obstacles(
     request: &RecoveryRequest,
     image_bytes: u64,
+    skips_estimate: bool,
     observation: &Observation,
 ) -> BTreeMap<MemberId, String> {
     let found = request.voters.iter().filter_map(|(member, location)| {
@@ -201,10 +212,18 @@ pub(crate) fn obstacles(
             // All members of a host are built concurrently, usually on one disk.
             let alongside = request.voters.values().filter(|it| it.host == location.host).count();
             let bytes = image_bytes.saturating_mul(u64::try_from(alongside).unwrap_or(u64::MAX));
-            let needed = rebuild_bytes(bytes);
-            let free = storage.free_bytes.filter(|free| *free < needed)?;
-            let (free, needed) = (free / MIB, needed.div_ceil(MIB));
-            Some(format!("its disk has {free} MiB free, but up to {needed} MiB are needed"))
+            let (free, estimate) = (storage.free_bytes?, base::limits::rebuild_bytes(bytes));
+            // Only a restore knows the size of its image, which each host must store.
+            let least = RECOVERY_RESERVE + if request.restores() { image_bytes } else { 0 };
+            let advice = match free {
+                _ if free < least => "",
+                _ if free < estimate && !skips_estimate => {
+                    " (an estimate; to try anyway, pass --skip-space-check)"
+                }
+                _ => return None,
+            };
+            let (free, needed) = (free / MIB, estimate.div_ceil(MIB));
+            Some(format!("its disk has {free} MiB free, but up to {needed} MiB are needed{advice}"))
         };
         Some((*member, away.or_else(|| storage.unfit.clone()).or_else(full)?))
     });

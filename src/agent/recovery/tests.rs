@@ -330,7 +330,7 @@ fn the_preview_names_full_disks_and_data_that_cannot_be_archived() {
     let voters = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("d", 5)];
     let voters = voters.map(|(host, number)| location(host, number)).into();
     let request = RecoveryRequest { voters, ..past(1, Phase::Closed, 0, true).request };
-    let needed = host::rebuild_bytes(BYTES);
+    let needed = base::limits::rebuild_bytes(BYTES);
     let storage = |free_bytes, blocker: Option<&str>| {
         let blocker = blocker.map(str::to_owned);
         Some(Storage { blocker, free_bytes: Some(free_bytes), ..Storage::default() })
@@ -341,7 +341,9 @@ fn the_preview_names_full_disks_and_data_that_cannot_be_archived() {
     // Two members of one host are built at once.
     fixture.observation.nodes[3].storage = storage(needed, None);
     fixture.observation.nodes[4].storage = storage(2 * needed, None);
-    let found = preview::obstacles(&request, BYTES, &fixture.observation);
+    let skipped = preview::obstacles(&request, BYTES, true, &fixture.observation);
+    assert_eq!(Vec::from_iter(skipped.into_keys()), [MemberId::new(3)]);
+    let found = preview::obstacles(&request, BYTES, false, &fixture.observation);
     assert_eq!(found.keys().map(|member| member.get()).collect::<Vec<_>>(), [2, 3, 4], "{found:?}");
     assert!(found[&MemberId::new(2)].contains("MiB free"), "{found:?}");
     assert!(found[&MemberId::new(3)].contains("it is a swap file"), "{found:?}");

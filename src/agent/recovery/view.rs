@@ -207,7 +207,9 @@ impl View {
                 "The data of {node} may be intact: {cause}. If you can, correct that first."
             ));
         }
-        for (member, why) in preview::obstacles(request, preview.store_bytes, observation) {
+        for (member, why) in
+            preview::obstacles(request, preview.store_bytes, preview.skips_space_check, observation)
+        {
             let text = format!("{}: {why}", name(request, member));
             // A restore is not urgent, so it waits until every host can take part.
             if request.restores() || view.seed == Some(name(request, member)) {

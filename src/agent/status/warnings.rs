@@ -174,7 +174,7 @@ fn full(member: &MemberReport) -> Option<Problem> {
     let size = member.db_bytes.map(|bytes| shown_bytes(bytes) + " ").unwrap_or_default();
     let text = format!("low disk space ({} free)", shown_bytes(free));
     let remedy = format!(
-        "free some space. Snapshots, defragmentation and recovery need space for a copy of its {size}database (docs/guides/change/disks.md)"
+        "free some space. Snapshots and defragmentation need space for a copy of its {size}database, and a recovery for up to three (docs/guides/change/disks.md)"
     );
     Some(Problem::of_node(ProblemCode::LowDiskSpace, &member.name, text).advising(remedy))
 }

@@ -218,7 +218,7 @@ proptest! {
             catalog: &hosts.catalog(),
             rules: &keep_everything(),
             recorded: Some(BackupId { epoch: 1, revision: 18, at_s: 0 }),
-            trimmed: None,
+            floor: 0,
             host: "h",
             now_s: 0,
         };
@@ -297,7 +297,7 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
     assert_eq!(target.inventory.deltas[0].0.after, 12, "the earlier ones are pruned");
     assert_eq!(target.lost_since(&source.inventory.deltas, &rules, now_s), []);
     assert!(
-        !Refill { target, catalog, rules: &rules, recorded: None, trimmed: None, host: "h", now_s }
+        !Refill { target, catalog, rules: &rules, recorded: None, floor: 0, host: "h", now_s }
             .has_work()
     );
 }

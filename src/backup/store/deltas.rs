@@ -56,14 +56,24 @@ impl Store {
 
     /// Opens a delta for reading one event at a time.
     pub(crate) fn stream_delta(&self, id: DeltaId) -> io::Result<DeltaStream> {
-        let open = || {
-            let mut packed: Box<dyn Read> = Box::new(BufReader::new(self.reader(&id.to_string())?));
-            if id.is_encrypted {
-                packed = self.keyring.decrypt(packed)?;
-            }
-            DeltaStream::new(id, packed)
-        };
-        open().map_err(|error| describe(id, error))
+        let opened = self.decrypted(id).and_then(|packed| DeltaStream::new(id, packed));
+        opened.map_err(|error| describe(id, error))
+    }
+
+    fn decrypted(&self, id: DeltaId) -> io::Result<Box<dyn Read>> {
+        let packed: Box<dyn Read> = Box::new(BufReader::new(self.reader(&id.to_string())?));
+        if id.is_encrypted { self.keyring.decrypt(packed) } else { Ok(packed) }
+    }
+
+    /// The uncompressed size of a delta. Builds before 1.1.0 did not record it, so theirs are read in full.
+    pub fn plain_delta_bytes(&self, id: DeltaId) -> io::Result<u64> {
+        const FRAME_HEADER_MAX: u64 = 18;
+        let mut header = Vec::new();
+        self.decrypted(id)?.take(FRAME_HEADER_MAX).read_to_end(&mut header)?;
+        match zstd::zstd_safe::get_frame_content_size(&header) {
+            Ok(Some(bytes)) => Ok(bytes),
+            _ => Ok(self.stream_delta(id)?.summarise()?.bytes),
+        }
     }
 
     /// The times of all revisions of a delta.

@@ -182,3 +182,15 @@ fn an_interrupted_backup_is_complete_or_absent() {
         }
     }
 }
+
+#[test]
+fn the_plain_size_of_a_delta_is_known_with_or_without_a_recorded_size() {
+    let disk = SimDisk::new();
+    let writes = crate::fixture::history(&vec![vec![(1, 0, false)]; 9]);
+    let (store, _) = crate::fixture::recorded(&disk, &writes, 2, 2);
+    let (id, _) = store.deltas().unwrap()[0];
+    let plain = zstd::decode_all(store.load_delta(id).unwrap().content()).unwrap();
+    assert_eq!(store.plain_delta_bytes(id).unwrap(), plain.len() as u64);
+    store.replace_file(&id.to_string(), zstd::encode_all(&*plain, 1).unwrap()).unwrap();
+    assert_eq!(store.plain_delta_bytes(id).unwrap(), plain.len() as u64);
+}

@@ -59,6 +59,10 @@ pub(crate) struct Recover {
     /// that members were changed only through etcd-manager. Pass it only if the command asks for it
     #[arg(long)]
     pub(crate) trust_records: bool,
+    /// Start even if a host has less free disk space than the estimate. A host that runs short stops
+    /// building its new data, and keeps the old
+    #[arg(long)]
+    pub(crate) skip_space_check: bool,
     /// If no intact log remains, recover from this `etcdctl snapshot save` file on this machine
     #[arg(long, value_name = "FILE")]
     pub(crate) from_snapshot: Option<PathBuf>,
@@ -203,6 +207,7 @@ impl Job<'_> {
             confirm_lost: self.hosts.to_vec(),
             snapshot: snapshot_file(self.arguments).unwrap_or_default(),
             trust_records: self.arguments.trust_records,
+            skip_space_check: self.arguments.skip_space_check,
             ..EvidenceRequest::default()
         };
         Ok(agent.evidence(request).await?.into_inner())
@@ -222,6 +227,7 @@ impl Job<'_> {
             snapshot: snapshot_file(self.arguments)?,
             snapshot_host,
             trust_records: self.arguments.trust_records,
+            skip_space_check: self.arguments.skip_space_check,
             ..RecoverRequest::default()
         };
         self.follow(agent, request, ui).await
@@ -299,6 +305,7 @@ impl Job<'_> {
             no_backup: true,
             again: true,
             trust_records: arguments.trust_records,
+            skip_space_check: arguments.skip_space_check,
             allow_weaker_auth: accepts,
             dry_run: arguments.dry_run,
             confirm: accepts.then(|| spec.name.clone()),

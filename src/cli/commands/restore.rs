@@ -68,6 +68,10 @@ struct RestoreArgs {
     /// that members were changed only through etcd-manager. Pass it only if the command asks for it
     #[arg(long, conflicts_with = "prefix")]
     trust_records: bool,
+    /// Start even if a host has less free disk space than the estimate. A host that runs short stops
+    /// building its new data, and keeps the old
+    #[arg(long, conflicts_with = "prefix")]
+    skip_space_check: bool,
     /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
     #[arg(long)]
     allow_weaker_auth: bool,
@@ -110,6 +114,7 @@ impl Convert for RestoreArgs {
             no_backup: self.no_backup,
             again: self.again,
             trust_records: self.trust_records,
+            skip_space_check: self.skip_space_check,
             allow_weaker_auth: self.allow_weaker_auth,
             dry_run: self.dry_run,
             confirm: self.confirm,

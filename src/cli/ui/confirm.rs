@@ -17,7 +17,7 @@ use wire::agentpb::{PlanRequest, PlanResponse, SpecResponse, agent_client::Agent
 use crate::ui::Ui;
 
 /// The longest delay that a mere warning may cause.
-const WARNING_MAX: Duration = Duration::from_secs(5);
+const WARNING_MAX: Duration = Duration::from_secs(15);
 /// The longest wait for a plan that could avert a refusal.
 const PLAN_MAX: Duration = Duration::from_secs(45);
 
@@ -109,6 +109,7 @@ pub(crate) fn needs_consent(applied: &SpecResponse, ui: &Ui) -> bool {
 fn may_be_irreversible(applied: &SpecResponse, next: &spec::ClusterSpec) -> bool {
     parsed(applied).is_some_and(|current| {
         next.entry_version > current.entry_version
+            || current.backup.iter().zip(&next.backup).any(|(old, new)| !old.has_retention_of(new))
             || next.nodes.iter().any(|new| current.nodes.iter().all(|it| it.binary != new.binary))
     })
 }

@@ -114,6 +114,8 @@ codes! {
     BackupDamaged = "backup-damaged", Warning, Backups;
     BackupTaskFailing = "backup-task-failing", Warning, Backups;
     WritesNotRecorded = "writes-not-recorded", Warning, Backups;
+    BackupSpaceLow = "backup-space-low", Warning, Backups;
+    RetentionExceedsDisk = "retention-exceeds-disk", Warning, Backups;
     DeltasTrimmed = "deltas-trimmed", Warning, Backups;
     UploadFailing = "upload-failing", Warning, Backups;
     RebuildNotReady = "rebuild-not-ready", Warning, Backups;

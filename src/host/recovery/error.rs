@@ -87,7 +87,7 @@ pub enum RecoveryError {
     CannotGuard(PathError),
     #[error("{reason}")]
     CannotCreate { reason: String },
-    #[error("not enough disk space in {}: {free} bytes are free, up to {needed} are needed", path.display())]
+    #[error("not enough disk space in {}: {free} bytes are free, at least {needed} are needed", path.display())]
     NoSpace { path: PathBuf, free: u64, needed: u64 },
     #[error("{} {} {member} of cluster {cluster}", path.display(), crate::compat::NOT_STAGED)]
     NotStaged { path: PathBuf, cluster: ClusterId, member: MemberId },

@@ -37,12 +37,6 @@ pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
 
 pub(crate) use stage::stage;
 
-/// Free space needed per byte of image: the image, the database, and the database's temporary
-/// growth during the restore.
-const FACTOR: u64 = 3;
-/// Additional free space needed.
-const SPARE_BYTES: u64 = 192 * 1024 * 1024;
-
 /// The paths of one node's part in a recovery. They are next to its data directory, or inside it if
 /// that is a mount point, so that installing needs only renames.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,9 +100,4 @@ fn is_accepted(
         return Ok(());
     }
     Err(RecoveryError::NotAccepted)
-}
-
-/// The most disk space that building a member from an image of this size needs.
-pub const fn rebuild_bytes(image_bytes: u64) -> u64 {
-    image_bytes.saturating_mul(FACTOR).saturating_add(SPARE_BYTES)
 }

@@ -35,6 +35,7 @@ use self::{server::Server, stock::StockEtcd};
 use crate::{
     error::BoxError,
     host::Host,
+    recovery::watched_tool::{self, RECOVERY_RESERVE},
     storage::{scratch::clear_member, v2_keys::v2_keys_in},
 };
 
@@ -79,6 +80,8 @@ pub(crate) struct ScratchMember {
     disables_auth: bool,
     /// Further flags of `etcd-node restore`.
     restore_flags: Vec<String>,
+    /// The disk space that its restore must leave free.
+    reserve: u64,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -117,6 +120,7 @@ impl ScratchMember {
             discards_v2_keys: abandons_v2_keys(host),
             disables_auth: false,
             restore_flags: Vec::new(),
+            reserve: RECOVERY_RESERVE,
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
@@ -201,7 +205,8 @@ impl ScratchMember {
         restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
-        let result = child::tool(&self.program, &restore).and_then(|_| work());
+        let result = watched_tool::run(&self.program, &restore, &self.data_dir, self.reserve)
+            .and_then(|_| work());
         clear_member(&self.data_dir).and(result)
     }
 

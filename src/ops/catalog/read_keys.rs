@@ -7,13 +7,13 @@ use std::{
 };
 
 use backup::{KeyQuery, Packing, ReplayError, Route, Scratch, SnapshotFacts, SortedKeys};
-use base::{ErrorChain, shown_bytes, unix_ms};
+use base::{ErrorChain, unix_ms};
 use disk::{Disk, DiskFile, Open};
 use spec::ClusterSpec;
 
 use crate::{
     catalog::{
-        discover::ClusterBackups,
+        discover::{ClusterBackups, is_workstation},
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
@@ -136,40 +136,45 @@ pub(crate) fn open_snapshot(
     opened
 }
 
-/// Picks an existing directory with enough space for states of this total size. It creates none,
-/// because that could get the wrong owner.
+/// Picks the first existing directory that should hold states of this total size, or else the one with
+/// the most space. It creates none, because that could get the wrong owner.
 pub fn scratch(
     spec: Option<&ClusterSpec>,
     bytes: u64,
     environment: &Environment,
 ) -> Result<Scratch, Failure> {
-    let configured = spec.and_then(|spec| spec.backup.as_ref()).map(|backup| {
-        let defaults = || backup.to.iter().map(|to| to.join("scratch")).collect();
-        backup.scratch.clone().map_or_else(defaults, |directory| vec![directory])
-    });
+    let configured = spec
+        .filter(|spec| !is_workstation(spec))
+        .and_then(|spec| spec.backup.as_ref())
+        .map(|backup| {
+            let defaults = || backup.to.iter().map(|to| to.join("scratch")).collect();
+            backup.scratch.clone().map_or_else(defaults, |directory| vec![directory])
+        });
     let candidates = configured.unwrap_or_default().into_iter().chain([std::env::temp_dir()]);
     let (needed, mut causes) = (bytes.saturating_mul(SCRATCH_FACTOR), Vec::new());
+    let mut tight = Vec::new();
     for directory in candidates {
-        let usable = Scratch::new(environment.disk.clone(), directory.clone())
-            .and_then(|scratch| Ok((backup::free_space(&*environment.disk, &directory)?, scratch)));
+        let disk = environment.watched_disk();
+        let usable = disk.left_after(&directory, 0).and_then(|free| {
+            Ok((free, Scratch::new(std::sync::Arc::new(disk), directory.clone())?))
+        });
         match usable {
             Ok((free, scratch)) if free >= needed => return Ok(scratch),
-            Ok((free, _)) => {
-                causes.push(format!("{}: {} available", directory.display(), shown_bytes(free)));
-            }
+            Ok(found) => tight.push(found),
             Err(error) => causes.push(format!("{}: {error}", directory.display())),
         }
     }
-    Err(Failure::failed(format!(
-        "no directory can hold {} of temporary files ({}). Set TMPDIR to one that can.",
-        shown_bytes(needed),
-        causes.join("; ")
-    )))
+    tight.into_iter().max_by_key(|(free, _)| *free).map(|(_, scratch)| scratch).ok_or_else(|| {
+        let causes = causes.join("; ");
+        Failure::failed(format!(
+            "no directory can hold temporary files ({causes}). Set TMPDIR to one that can."
+        ))
+    })
 }
 
 pub fn scratch_failed(scratch: &Scratch, error: &io::Error) -> Failure {
     Failure::failed(format!(
-        "cannot use a temporary file in {}: {error}. Check that file system, then run the command again.",
+        "cannot use a temporary file in {}: {error}. Free space there, or set TMPDIR to another directory.",
         scratch.directory().display()
     ))
 }

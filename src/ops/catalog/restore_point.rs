@@ -89,7 +89,7 @@ pub struct RestorePoint<'a> {
     pub(crate) is_timed: bool,
     /// What the state may lack, compared with the request.
     pub note: Option<String>,
-    /// The estimated size of its snapshot.
+    /// The size of its snapshot. With deltas, it is only a guide until the snapshot has been built.
     pub bytes: u64,
 }
 

@@ -273,7 +273,7 @@ impl RebuildSource {
         environment: &Environment,
         to: &Path,
     ) -> Result<RestorePoint<'_>, Failure> {
-        let (disk, catalog) = (&*environment.disk, &self.backups.catalog);
+        let (disk, catalog) = (&environment.watched_disk(), &self.backups.catalog);
         self.read_latest(environment.clock.wall(), |point| {
             catalog.unpack_at(disk, point.manifest, point.state.revision, History::Kept, to)
         })

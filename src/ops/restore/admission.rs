@@ -38,6 +38,7 @@ pub(super) async fn may_begin(
         snapshot_bytes: bytes,
         has_v2_keys,
         trust_records: arguments.is_some_and(|it| it.trust_records),
+        skip_space_check: arguments.is_some_and(|it| it.skip_space_check),
         ..EvidenceRequest::default()
     };
     let found = agent.evidence(request).await?.into_inner();

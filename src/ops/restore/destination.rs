@@ -53,6 +53,7 @@ impl Destination {
             unknown_lease_ttl: None,
             no_backup: true,
             trust_records: false,
+            skip_space_check: false,
             again: false,
             allow_weaker_auth: false,
             dry_run,

@@ -7,9 +7,9 @@ use std::{
 };
 
 use backup::{
-    History, Manifest, Packing, SavedDir, SnapshotFacts, V2Facts, check_storage_version,
-    copy_as_snapshot, free_space, inspect_dir, read_saved_file, require_free_space, seal_database,
-    set_v2_keys, write_empty_snapshot,
+    History, Manifest, Packing, SavedDir, SnapshotFacts, V2Facts, WatchedDisk,
+    check_storage_version, copy_as_snapshot, free_space, inspect_dir, read_saved_file,
+    seal_database, set_v2_keys, write_empty_snapshot,
 };
 use base::v2::V2Keys;
 use disk::{Disk, Open};
@@ -105,28 +105,23 @@ impl RestoreSource<'_> {
                 if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
             }),
             Self::Dir { dir, saved, wal_dir, bytes, .. } => {
-                in_scratch(spec, 3 * bytes, environment, |file| {
+                in_scratch(spec, *bytes, environment, |file| {
                     if saved.is_v2_only {
                         return Ok(write_empty_snapshot(&*environment.disk, file)?);
                     }
                     if saved.has_log {
-                        return image(dir, wal_dir.as_deref(), file, environment);
+                        return image(
+                            dir,
+                            wal_dir.as_deref(),
+                            file,
+                            &watched_disk(spec, environment),
+                            environment,
+                        );
                     }
                     Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
                 })
             }
-            Self::Backup(point) => {
-                // The restore compacts all history anyway.
-                in_scratch(spec, 2 * point.bytes, environment, |file| {
-                    Ok(backups.catalog.unpack_at(
-                        &*environment.disk,
-                        point.manifest,
-                        point.state.revision,
-                        History::Dropped,
-                        file,
-                    )?)
-                })
-            }
+            Self::Backup(point) => build(point, backups, scratch(spec), spec, environment),
         };
         let made = Readable { file: made?, owner: Some(environment.disk.clone()) };
         check_storage_version(&*environment.disk, &made.file).map_err(|error| {
@@ -216,14 +211,23 @@ fn image(
     dir: &Path,
     wal: Option<&Path>,
     file: &Path,
+    disk: &WatchedDisk,
     environment: &Environment,
 ) -> Result<(), Failure> {
     let program = Binary::InTree.resolve(&environment.manager);
     let (from, to) = (format!("--data-dir={}", dir.display()), format!("--out={}", file.display()));
     let mut arguments = vec!["image".to_owned(), from, to];
     arguments.extend(wal.map(|path| format!("--wal-dir={}", path.display())));
-    child::tool(&program, &arguments)?;
-    Ok(())
+    let parent = file.parent().unwrap_or(file);
+    let made = child::tool_while(&program, &arguments, &|| disk.left_after(parent, 0).map(drop));
+    if made.is_err() {
+        // A killed command leaves its drafts.
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        for draft in disk.list(parent)?.iter().filter(|it| it.name.starts_with(&*name)) {
+            disk.remove_file(&draft.path)?;
+        }
+    }
+    Ok(made.map(drop)?)
 }
 
 /// Finds the WAL of a data directory that does not contain it: the `wal-dir` of the node that uses
@@ -274,6 +278,10 @@ pub(super) struct Readable {
 }
 
 impl Readable {
+    pub(super) fn bytes(&self, environment: &Environment) -> Result<u64, Failure> {
+        Ok(environment.disk.open(&self.file, Open::Read)?.len()?)
+    }
+
     /// Copies the file if it is the operator's own.
     pub(super) fn into_editable(
         self,
@@ -284,7 +292,7 @@ impl Readable {
             return Ok(self);
         }
         let disk = &*environment.disk;
-        let bytes = disk.open(&self.file, Open::Read)?.len()?;
+        let bytes = self.bytes(environment)?;
         let file =
             in_scratch(spec, 2 * bytes, environment, |to| Ok(disk::copy(disk, &self.file, to)?))?;
         Ok(Self { file, owner: Some(environment.disk.clone()) })
@@ -303,23 +311,80 @@ impl Drop for Readable {
     }
 }
 
-/// Checks, without creating anything, that some scratch directory has space for the snapshot of a
-/// state.
-pub(super) fn check_free_space(
-    spec: &ClusterSpec,
+/// Builds the snapshot of a state in the first of these directories in which it fits.
+fn build(
     point: &RestorePoint<'_>,
-    disk: &dyn Disk,
-) -> Result<(), Failure> {
-    let mut full = Vec::new();
-    for dir in scratch(spec) {
-        let dir = std::path::absolute(dir)?;
-        let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(&dir);
-        match require_free_space(disk, existing, 2 * point.bytes) {
-            Ok(()) => return Ok(()),
-            Err(error) => full.push(error.to_string()),
+    backups: &ClusterBackups,
+    dirs: Vec<PathBuf>,
+    spec: &ClusterSpec,
+    environment: &Environment,
+) -> Result<PathBuf, Failure> {
+    let (disk, mut full) = (watched_disk(spec, environment), Vec::new());
+    for dir in dirs {
+        let file = match new_file(&disk, &dir, point.manifest.snapshot.bytes) {
+            Ok(file) => file,
+            Err(error) => {
+                full.push(error.to_string());
+                continue;
+            }
+        };
+        // The restore compacts all history anyway.
+        match backups.catalog.unpack_at(
+            &disk,
+            point.manifest,
+            point.state.revision,
+            History::Dropped,
+            &file,
+        ) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                full.push(error.to_string());
+            }
+            built => return Ok(built.map(|()| file)?),
         }
     }
-    Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
+    Err(no_scratch(&full))
+}
+
+/// For a dry run: reads the files of a state, and returns the size of its snapshot. Deltas can grow
+/// or shrink it, so it is built and deleted again. No directory is created.
+pub(super) fn rehearse(
+    point: &RestorePoint<'_>,
+    backups: &ClusterBackups,
+    spec: &ClusterSpec,
+    environment: &Environment,
+) -> Result<u64, Failure> {
+    let mut existing = scratch(spec);
+    existing.retain(|dir| dir.exists() && disk::not_writable(dir).is_none());
+    if existing.is_empty() {
+        existing.push(std::env::temp_dir());
+    }
+    let file = build(point, backups, existing, spec, environment)?;
+    Readable { file, owner: Some(environment.disk.clone()) }.bytes(environment)
+}
+
+fn watched_disk(spec: &ClusterSpec, environment: &Environment) -> WatchedDisk {
+    /// No member of the cluster runs on a workstation.
+    const WORKSTATION_RESERVE: u64 = 16 << 20;
+    if is_workstation(spec) {
+        return WatchedDisk::new(environment.disk.clone(), WORKSTATION_RESERVE);
+    }
+    environment.watched_disk()
+}
+
+/// Returns a path in `dir`, if that has room for `bytes`.
+fn new_file(disk: &WatchedDisk, dir: &Path, bytes: u64) -> io::Result<PathBuf> {
+    let dir = std::path::absolute(dir)?;
+    disk.create_dir_all(&dir)?;
+    let start = clear(disk, &dir)?;
+    disk.left_after(&dir, bytes)?;
+    Ok(dir.join(format!("{start}{}.db", std::process::id())))
+}
+
+fn no_scratch(causes: &[String]) -> Failure {
+    Failure::failed(format!(
+        "nothing was changed: cannot write the snapshot to restore: {}. Free disk space. On a workstation, you can set TMPDIR to another directory",
+        causes.join("; ")
+    ))
 }
 
 /// The candidate directories for temporary snapshots, in order of preference.
@@ -339,30 +404,23 @@ fn in_scratch(
     environment: &Environment,
     make: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<PathBuf, Failure> {
-    let disk = &*environment.disk;
-    let mut full = Vec::new();
+    let (disk, mut full) = (watched_disk(spec, environment), Vec::new());
     for dir in scratch(spec) {
-        let dir = std::path::absolute(dir)?;
-        match require_free_space(disk, &dir, bytes) {
-            Ok(()) => {
-                let start = clear(disk, &dir)?;
-                let file = dir.join(format!("{start}{}.db", std::process::id()));
-                make(&file)?;
-                return Ok(file);
-            }
+        match new_file(&disk, &dir, bytes) {
+            Ok(file) => return make(&file).map(|()| file),
             Err(error) => full.push(error.to_string()),
         }
     }
-    Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
+    Err(no_scratch(&full))
 }
 
 /// Removes files left by this machine's interrupted restores; other machines may share the
 /// directory. Returns this machine's file name prefix.
-fn clear(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
+fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<String> {
     let machine = nix::unistd::gethostname().map_err(io::Error::from)?;
     let start = format!("restore-{}-", machine.display());
     for item in disk.list(dir)? {
-        let pid = item.name.strip_prefix(&start).and_then(|rest| rest.strip_suffix(".db"));
+        let pid = item.name.strip_prefix(&start).and_then(|rest| Some(rest.split_once(".db")?.0));
         let pid = pid.and_then(|pid| pid.parse::<u32>().ok());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
             disk.remove_file(&item.path)?;

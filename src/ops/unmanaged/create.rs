@@ -80,13 +80,12 @@ fn run(
 
     let snapshot = scratch.join("snapshot.db");
     let (draft, mut warnings) = take(&request.endpoints, &snapshot, environment)?;
-    backup::require_free_space(disk, scratch, host::rebuild_bytes(draft.snapshot.bytes)).map_err(
-        |error| {
+    backup::require_free_space(disk, scratch, base::limits::rebuild_bytes(draft.snapshot.bytes))
+        .map_err(|error| {
             Failure::failed(format!(
                 "cannot test the snapshot: {error}. Free some space, or move --state-dir"
             ))
-        },
-    )?;
+        })?;
     let restored = drill::test_restore(&snapshot, draft.id.revision, scratch, environment)?;
     let (keys, hash_compared) = drill::compare(&draft, draft.id.revision, restored)?;
     let (cluster, uuid) = (writer.name.clone(), writer.uuid.clone());

@@ -73,6 +73,9 @@ pub(crate) fn read(
             max_bytes: whole("max-bytes"),
             deltas: duration("keep-deltas").unwrap_or(KEEP_DELTAS),
         },
+        max_local_bytes: whole("max-local-bytes")
+            .filter(|local| whole("max-bytes").is_none_or(|all| *local < all)),
+        fit_disk: section.switch("fit-disk").is_some_and(|on| *on.value),
         to,
         is_staging,
         stores,

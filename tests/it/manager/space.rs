@@ -326,33 +326,3 @@ async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())
 }
-
-#[test]
-fn old_deltas_leave_a_member_its_disk_space() -> Result<()> {
-    skip::unless_root()?;
-    let managed = Managed::new(1, "[backup]\nto = 'data/backups'\ndelta-every = '1s'\n")?;
-    let dir = managed.root().join("data");
-    let _disk = SmallDisk::mount(&dir, "800m")?;
-    managed.ended(&["apply"], 0)?;
-    for revision in 2..5 {
-        managed.ended(&["backup", "create"], 0)?;
-        ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", "v"])?;
-        wait::until_blocking(SOON, "a delta has the write", || {
-            ensure!(managed.status()?["backup"]["restorable"]["last_revision"] == revision);
-            Ok::<_, anyhow::Error>(())
-        })?;
-    }
-    let mut filler = File::create_new(dir.join(".filler"))?;
-    let free = nix::sys::statvfs::statvfs(&dir)?;
-    for _ in 350..free.blocks_available() * free.fragment_size() / (1 << 20) {
-        filler.write_all(&vec![1; 1 << 20])?;
-    }
-    wait::until_blocking(SOON, "the shorter period is reported", || {
-        let status = managed.status()?;
-        let (problems, range) = (status["problems"].to_string(), &status["backup"]["restorable"]);
-        ensure!(problems.contains("deltas-trimmed") && range["last_revision"] == 4, "{status}");
-        ensure!(!problems.contains("writes-not-recorded"), "{problems}");
-        Ok::<_, anyhow::Error>(())
-    })?;
-    Ok(())
-}

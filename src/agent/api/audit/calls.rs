@@ -155,6 +155,7 @@ fn recover(message: &[u8]) -> Option<String> {
         (true, &lost(&request.confirm_lost)),
         (request.no_backup, "--no-backup"),
         (request.trust_records, "--trust-records"),
+        (request.skip_space_check, "--skip-space-check"),
         (true, &request.snapshot),
     ]);
     (request.follow == 0).then_some(details)

@@ -2,10 +2,9 @@
 
 use std::io;
 
-use backup::{BackupId, Manifest, PackedDelta, Position, Store, require_free_space};
+use backup::{BackupId, Manifest, PackedDelta, Position, Store, WatchedDisk};
 use futures::future::join_all;
 
-use super::disk_space::MemberDirs;
 use crate::backups::{
     catalog::Detail,
     dirs::BackupDirs,
@@ -114,18 +113,14 @@ async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<()
         fill(dirs, store, epoch, before).await?;
     }
     let (to, new, host, disk) = (store.clone(), delta.clone(), dirs.host.clone(), dirs.disk());
-    // Leave space for the next backup: without it, no delta can be pruned.
-    let record = dirs.cluster.control.state().backup.clone().and_then(|record| record.taken);
-    let next = record.map_or(0, |(last, _)| last.bytes);
+    let budget = dirs.cluster.backups.space.lock().budget(store.dir());
     let summaries = dirs.cluster.backups.summaries.clone();
     let clock = dirs.cluster.host.settings.clock.clone();
-    let members = MemberDirs::of(dirs);
     let work = move || {
         if !disk.exists(to.dir())? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
-        let member = members.need_at(to.dir()).unwrap_or(0);
-        require_free_space(&*disk, to.dir(), new.bytes() + next + member)?;
+        WatchedDisk::new(disk, budget.for_recording()).left_after(to.dir(), new.bytes())?;
         let listed = summaries.take_deltas(to.dir(), clock.now());
         let mut known = summaries
             .add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host, listed))?;

@@ -16,9 +16,11 @@ use crate::cluster::AgentContext;
 pub(crate) const ACCESS: Saved<Access> = Saved("recorder-access", PhantomData);
 /// The state up to which deltas may come from an outvoted member.
 pub(crate) const SUSPECT: Saved<BackupId> = Saved("recorder-suspect", PhantomData);
-/// By directory, the backup up to which deltas were deleted to free disk space.
+/// By directory, the state up to which deltas were deleted to free disk space.
 pub(crate) const TRIMMED: Saved<BTreeMap<PathBuf, BackupId>> =
     Saved("recorder-trimmed", PhantomData);
+/// By directory, the first backup that did not fit and is kept only until it has been uploaded and superseded.
+pub(crate) const STAGED: Saved<BTreeMap<PathBuf, BackupId>> = Saved("backups-staged", PhantomData);
 
 const VERSION: u32 = 1;
 

@@ -12,7 +12,6 @@ use super::{
     audit::Audit,
     auth::is_captured,
     directories::{Coverage, coverage},
-    disk_space::SpaceCheck,
 };
 use crate::{
     backups::dirs::BackupDirs,
@@ -38,7 +37,6 @@ pub(in crate::backups) struct Triggers {
     first: Trigger,
     suspect: Trigger,
     space: Trigger,
-    space_check: SpaceCheck,
     audit: Audit,
     /// The access control that was last found in the latest backup, with the record of that time. Saves listing the directories.
     captured: Option<(AuthState, BackupRecord)>,
@@ -58,7 +56,9 @@ impl Triggers {
     pub(in crate::backups) async fn review(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
         let cluster = &dirs.cluster;
         self.audit.step(dirs).await;
-        let lacks_space = Box::pin(self.space_check.step(dirs, record)).await;
+        let lacks_space = record.taken.as_ref().is_some_and(|(taken, _)| {
+            cluster.backups.space.lock().outgrown.as_ref() == Some(&taken.id)
+        });
         announce_gap(cluster).await;
         let (has_gap, auth) = {
             let state = cluster.backups.deltas.lock();

@@ -70,7 +70,7 @@ impl Hosts {
             catalog: &self.catalog(),
             rules: &rules,
             recorded: Some(BackupId { epoch: 1, revision: LAST, at_s: 0 }),
-            trimmed: None,
+            floor: 0,
             host: "h",
             now_s: 0,
         })

@@ -259,7 +259,11 @@ fn add_v2_column(table: &mut [Vec<String>], counts: &[Option<u64>]) {
 
 fn age(at_ms: u64, now_ms: u64) -> String {
     let seconds = now_ms.saturating_sub(at_ms) / 1000;
-    let unit = if seconds < 3600 { 1 } else { 60 };
+    let unit = match seconds / 3600 {
+        0 => 1,
+        1..48 => 60,
+        hours => return format!("{}days", hours / 24),
+    };
     humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
 }
 

@@ -27,6 +27,7 @@ use crate::{
             stage::check_space,
         },
         scratch_member::{ScratchMember, stock::StockEtcd},
+        watched_tool::RECOVERY_RESERVE,
     },
     storage::transfer::digest,
 };
@@ -99,7 +100,7 @@ fn take(path: &Path, rebuild: &RebuildPaths, member: &ScratchMember) -> io::Resu
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
     // A replaced disk lacks the parent directories too.
     make_parents(&RealDisk, &rebuild.image)?;
-    check_space(rebuild, bytes).map_err(io::Error::other)?;
+    check_space(rebuild, bytes.saturating_add(RECOVERY_RESERVE)).map_err(io::Error::other)?;
     let revision = member.carry_out(path, async |_| ())?.0.revision;
     if path != rebuild.image {
         let mut part = rebuild.image.clone().into_os_string();

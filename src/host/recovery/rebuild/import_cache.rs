@@ -6,13 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base::limits::rebuild_bytes;
 use disk::{Disk, RealDisk};
 use lineage::Choice;
 
-use crate::{
-    host::Host,
-    recovery::rebuild::{RebuildPaths, rebuild_bytes},
-};
+use crate::{host::Host, recovery::rebuild::RebuildPaths};
 
 /// Appended to the name of an image.
 pub(super) const SUFFIX: &str = ".import";

@@ -8,9 +8,11 @@ use std::{
 use futures::future::BoxFuture;
 use lineage::{Attempt, SeedState};
 use serde::{Deserialize, Serialize};
-use supervise::child;
 
-use crate::error::BoxError;
+use crate::{
+    error::BoxError,
+    recovery::watched_tool::{self, RECOVERY_RESERVE},
+};
 
 /// Describes the snapshot file from which all members of a new generation are restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +60,10 @@ impl SeedLog {
         let (program, mut arguments) = (self.program.clone(), self.arguments.clone());
         arguments.push(format!("--out={}", self.draft.display()));
         arguments.extend(until.map(|revision| format!("--until-revision={revision}")));
-        let output = tokio::task::spawn_blocking(move || child::tool(&program, &arguments));
+        let draft = self.draft.clone();
+        let output = tokio::task::spawn_blocking(move || {
+            watched_tool::run(&program, &arguments, &draft, RECOVERY_RESERVE)
+        });
         Ok(serde_json::from_slice(&output.await.map_err(io::Error::other)??)?)
     }
 }

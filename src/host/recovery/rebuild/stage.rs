@@ -3,6 +3,7 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
+use base::limits::rebuild_bytes;
 use control::{
     ControlState, Entry,
     recovery::{Phase, RecoveryEntry},
@@ -11,7 +12,7 @@ use disk::{Disk, RealDisk};
 use lineage::{Attempt, Choice, VoterReport};
 use spec::{Binary, DataPaths};
 use supervise::{
-    child::{self, Account},
+    child::Account,
     dirs::{give, make_parents},
 };
 
@@ -22,7 +23,7 @@ use crate::{
         error::RecoveryError,
         promise,
         rebuild::{
-            self, RebuildPaths,
+            RebuildPaths,
             fetch::{StageRequest, fetch},
             import_cache, is_accepted,
             numbering::{self, BUMP},
@@ -30,6 +31,7 @@ use crate::{
         scratch_member::{
             DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, has_earlier_node, stock::StockEtcd,
         },
+        watched_tool::{self, RECOVERY_RESERVE},
     },
     storage::scratch::clear,
 };
@@ -63,7 +65,7 @@ pub(crate) async fn stage(
     let verified = verify(host, name, &rebuild, attempt, cache);
     // Every member of this host may be built at the same time.
     let at_once = u64::try_from(host.nodes().len()).unwrap_or(u64::MAX).saturating_add(1);
-    if check_space(&rebuild, desired.bytes.saturating_mul(at_once)).is_err() {
+    if check_space(&rebuild, rebuild_bytes(desired.bytes.saturating_mul(at_once))).is_err() {
         verified.await?;
         return built.await;
     }
@@ -157,7 +159,9 @@ async fn build(
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {
         clear(&rebuild.staged)?;
-        let output = child::tool(&program, &arguments)?;
+        let output =
+            watched_tool::run(&program, &arguments, &rebuild.staged.data_dir, RECOVERY_RESERVE);
+        let output = output.inspect_err(|_| clear(&rebuild.staged).unwrap_or_default())?;
         give_staged(&rebuild.staged, account.as_ref())?;
         Ok::<_, io::Error>(output)
     });
@@ -227,14 +231,13 @@ fn can_be_replaced(rebuild: &RebuildPaths, bytes: u64) -> Result<(), RecoveryErr
         }
         make_parents(&RealDisk, paths).map_err(PathError::at(paths))?;
     }
-    check_space(rebuild, bytes)
+    check_space(rebuild, bytes.saturating_add(RECOVERY_RESERVE))
 }
 
-/// Checks that there is disk space for an image of `bytes` and the member built from it.
-pub(crate) fn check_space(rebuild: &RebuildPaths, bytes: u64) -> Result<(), RecoveryError> {
+/// Checks the free space next to the image.
+pub(crate) fn check_space(rebuild: &RebuildPaths, needed: u64) -> Result<(), RecoveryError> {
     let above = rebuild.image.parent().unwrap_or(&rebuild.image);
     let free = RealDisk.free_bytes(above).map_err(PathError::at(above))?;
-    let needed = rebuild::rebuild_bytes(bytes);
     if free < needed {
         return Err(RecoveryError::NoSpace { path: above.to_owned(), free, needed });
     }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use base::Revision;
+use base::{Revision, limits::DISK_RESERVE};
 use client::{Client, ClientError, ClientOptions, KvHash};
 use spec::Binary;
 use supervise::child::Account;
@@ -59,7 +59,11 @@ pub async fn try_backup(
     }
     // The socket carries no certificate, and the backup may have other passwords. Only the agent's
     // user can reach it.
-    let member = ScratchMember { disables_auth: true, ..ScratchMember::new(host, dir, "backup") };
+    let member = ScratchMember {
+        disables_auth: true,
+        reserve: DISK_RESERVE,
+        ..ScratchMember::new(host, dir, "backup")
+    };
     let read = move || read_keys(&member, &snapshot, revision, compacted);
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
@@ -80,6 +84,7 @@ pub fn try_snapshot(
         discards_v2_keys: false,
         disables_auth: true,
         restore_flags: Vec::new(),
+        reserve: DISK_RESERVE,
         data_dir: dir.join("test-member"),
         socket: PathBuf::new(),
         log: dir.join(SNAPSHOT_LOG),
@@ -107,7 +112,7 @@ pub async fn try_own_server(
     if repeats_first_test {
         return Ok(());
     }
-    let member = ScratchMember { server: Some(server), ..member };
+    let member = ScratchMember { server: Some(server), reserve: DISK_RESERVE, ..member };
     let read = tokio::task::spawn_blocking(move || {
         let options = client_options(&snapshot)?;
         let count = async |socket: &Path| {

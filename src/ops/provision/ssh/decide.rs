@@ -133,7 +133,7 @@ pub(super) fn work(
 pub(super) fn too_old(reads: u32, log: Option<u32>, spec: u32) -> Option<&'static str> {
     if log > Some(reads) {
         return Some(
-            "the programs to install cannot read the cluster's records, because it has used a newer feature (docs/reference/earlier-builds.md). Since 1.1, `init` sets two that 1.0 lacks: `restart-hung-after` and `compact-percent`. Removing a feature does not help. Keep the installed programs, or pass `--programs DIR` with a newer build",
+            "the programs to install cannot read the cluster's records, because it has used a newer feature (docs/reference/earlier-builds.md). `init` sets some: `fit-disk` needs 1.2, and `restart-hung-after` and `compact-percent` need 1.1. Removing a feature does not help. Keep the installed programs, or pass `--programs DIR` with a newer build",
         );
     }
     (spec > reads).then_some(

@@ -1,0 +1,71 @@
+//! Counts the backups and deltas that a change of the retention would delete, for `plan` and `apply`.
+
+use std::collections::BTreeSet;
+
+use backup::{Inventory, ListedLocation, RetentionVerdict, evaluate};
+use plan::view::Risk;
+use spec::{BackupSpec, ClusterSpec};
+use wire::agentpb::StoreListing;
+
+use super::catalog::{self, Gathered};
+use crate::cluster::AgentContext;
+
+/// One risk for each destination that loses files or cannot be listed; `None` if the retention stays.
+pub(crate) async fn retention_risks(
+    cluster: &AgentContext,
+    next: &ClusterSpec,
+) -> Option<Vec<Risk>> {
+    let current = cluster.spec().ok()??;
+    let (old, new) = (current.backup.as_ref()?, next.backup.as_ref()?);
+    if old.has_retention_of(new) {
+        return None;
+    }
+    let Gathered { catalog, mut problems } =
+        Box::pin(catalog::gather(cluster, StoreListing::Cached)).await;
+    let (mut texts, mut listed, now_s) = (Vec::new(), BTreeSet::new(), cluster.now_ms() / 1000);
+    for ListedLocation { store, inventory } in catalog.sources() {
+        let location = store.dir().display().to_string();
+        let is_directory = store.is_local() || store.host().is_some();
+        let path = store.host().and_then(|it| location.strip_prefix(&format!("{it}:")));
+        let path = std::path::Path::new(path.unwrap_or(&location));
+        let url = new.stores.iter().find(|url| path.starts_with(url.to_string()));
+        let rules = match url {
+            Some(url) if listed.insert(url) => [old.clone(), new.clone()],
+            None if is_directory && new.to.iter().any(|it| path.starts_with(it)) => {
+                [old.for_dirs(), new.for_dirs()]
+            }
+            _ => continue,
+        };
+        let host = cluster.host.name().filter(|_| store.is_local()).map(|it| format!("{it}:"));
+        let host = host.unwrap_or_default();
+        texts.extend(
+            losses(inventory, &rules, now_s).map(|it| format!("deletes {it} in {host}{location}")),
+        );
+    }
+    let unlisted = new
+        .stores
+        .iter()
+        .filter(|url| old.keep != new.keep && old.stores.contains(url) && !listed.contains(url));
+    problems.extend(unlisted.map(|url| format!("no agent has listed {url}")));
+    texts.extend(
+        problems.iter().map(|it| format!("may delete backups that were not counted: {it}")),
+    );
+    Some(texts.into_iter().map(Risk::irreversible).collect())
+}
+
+/// Describes what the second rules delete and the first ones keep.
+fn losses(files: &Inventory, rules: &[BackupSpec; 2], now_s: u64) -> Option<String> {
+    let [old, new] = rules.each_ref().map(|it| evaluate(&files.backups, &files.deltas, it, now_s));
+    let is_kept = |verdict: &RetentionVerdict| matches!(verdict, RetentionVerdict::Keep(_));
+    let verdicts = old.backups.iter().zip(&new.backups);
+    let count = verdicts.filter(|(old, new)| is_kept(&old.1) && !is_kept(&new.1)).count();
+    let backups = format!("{count} of the {} backups", old.backups.len());
+    let expired = BTreeSet::from_iter(old.deltas.iter().map(|(id, _)| id));
+    match new.deltas.iter().rfind(|(id, _)| !expired.contains(id)) {
+        Some((last, _)) => {
+            let until = humantime::format_rfc3339_seconds(last.end.taken());
+            Some(format!("{backups} and the deltas up to {until}"))
+        }
+        None => (count > 0).then_some(backups),
+    }
+}

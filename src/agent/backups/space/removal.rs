@@ -1,0 +1,103 @@
+//! Deletes the history that the budget has selected, and records what was lost (R22).
+
+use std::collections::BTreeSet;
+
+use backup::{
+    DeltaId, ListedLocation,
+    budget::{Cost, Item, Part, Point},
+};
+use base::shown_bytes;
+use control::Entry;
+
+use super::off_host::OffHost;
+use crate::backups::{deltas::saved::TRIMMED, dirs::BackupDirs, error::BackupError};
+
+/// An event names this many backups or ranges of revisions. The log has all of them.
+const NAMED_MAX: usize = 6;
+
+/// Deletes the items, and adds their events to `events` even if it fails. The caller must hold
+/// `backups.lock`.
+pub(super) async fn remove(
+    dirs: &BackupDirs,
+    listings: &[ListedLocation],
+    (points, items): (&[Point], &BTreeSet<Item>),
+    off_host: &OffHost,
+    events: &mut Vec<Entry>,
+) -> Result<(), BackupError> {
+    for (directory, ListedLocation { store, .. }) in listings.iter().enumerate() {
+        let parts = items.iter().map(|(index, part)| (&points[*index], *part));
+        let (mut removed, mut result) = (Vec::new(), Ok(()));
+        for (point, part) in parts.filter(|(point, _)| point.directory == directory) {
+            let mut trimmed = TRIMMED.load(&dirs.cluster).unwrap_or_default();
+            if let Some(last) = point.deltas.last().filter(|_| part == Part::Deltas) {
+                let known = trimmed.entry(store.dir().to_owned()).or_insert(last.end);
+                *known = last.end.max(*known);
+            }
+            // Save this first, or the deltas would be reported as lost.
+            TRIMMED.store(&dirs.cluster, Some(trimmed.clone())).await;
+            tracing::info!(
+                "deleting {} from {} for disk space",
+                names(&[(point, part)]),
+                store.dir().display()
+            );
+            let (from, owned) = (store.clone(), point.clone());
+            let work = move || match part {
+                Part::Backup => from.remove(owned.id),
+                Part::Deltas => owned.deltas.iter().rev().try_for_each(|id| from.remove_delta(*id)),
+            };
+            result = dirs.work(store.dir(), work).await;
+            if result.is_err() {
+                break;
+            }
+            removed.push((point, part));
+            // The disk may have been too full the first time.
+            TRIMMED.store(&dirs.cluster, Some(trimmed)).await;
+        }
+        if !removed.is_empty() {
+            events.push(Entry::event(format!(
+                "{}: {}",
+                dirs.location(store),
+                describe(&removed, off_host)
+            )));
+        }
+        result?;
+    }
+    Ok(())
+}
+
+fn describe(removed: &[(&Point, Part)], off_host: &OffHost) -> String {
+    let bytes = shown_bytes(removed.iter().map(|(point, part)| point.bytes(*part)).sum());
+    let groups = [Cost::Unsent, Cost::History, Cost::Copy].into_iter().filter_map(|cost| {
+        let parts =
+            Vec::from_iter(removed.iter().copied().filter(|(it, part)| it.cost(*part) == cost));
+        let holders = parts.iter().filter_map(|(point, part)| off_host.holder(point, *part));
+        let holders = BTreeSet::from_iter(holders.map(|it| it.dir().display().to_string()));
+        let fate = match cost {
+            Cost::Copy => format!("still in {}", Vec::from_iter(holders).join(" or ")),
+            Cost::Unsent => "upload not confirmed; lost unless another host has a copy".to_owned(),
+            _ => "no off-host copy confirmed; lost unless another host has one".to_owned(),
+        };
+        (!parts.is_empty()).then(|| format!("{} ({fate})", names(&parts)))
+    });
+    format!("freed {bytes} of disk space by deleting {}", Vec::from_iter(groups).join(", and "))
+}
+
+fn names(parts: &[(&Point, Part)]) -> String {
+    let of = |kind| parts.iter().filter(move |(_, part)| *part == kind).map(|(point, _)| point);
+    let deltas: Vec<DeltaId> = of(Part::Deltas).flat_map(|it| it.deltas.iter().copied()).collect();
+    let runs = backup::runs(&deltas).into_iter().map(|run| {
+        let until = humantime::format_rfc3339_seconds(run.end.taken());
+        format!(
+            "the deltas of revisions {} to {}, written by {until}",
+            run.after + 1,
+            run.end.revision
+        )
+    });
+    let mut names =
+        Vec::from_iter(runs.chain(of(Part::Backup).map(|it| format!("backup {}", it.id))));
+    if names.len() > NAMED_MAX {
+        let more = names.split_off(NAMED_MAX - 1).len();
+        names.push(format!("{more} more that the agent's log names"));
+    }
+    names.join(", ")
+}
