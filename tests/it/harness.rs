@@ -18,6 +18,7 @@ pub(crate) mod mount;
 pub(crate) mod netns;
 pub(crate) mod oracle;
 pub(crate) mod panics;
+pub(crate) mod past_backups;
 pub(crate) mod phrases;
 pub(crate) mod ports;
 pub(crate) mod reference;

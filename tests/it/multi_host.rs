@@ -47,6 +47,7 @@ mod rescue;
 mod restorable;
 mod salvage;
 mod secured;
+mod small_disks;
 mod space;
 mod spec_copies;
 mod state_lost;

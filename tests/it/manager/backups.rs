@@ -10,6 +10,7 @@ mod load;
 mod new;
 mod object_stores;
 mod real_stores;
+mod small_disk;
 mod snapshot_files;
 mod verification;
 
