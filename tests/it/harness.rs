@@ -27,6 +27,8 @@ pub(crate) mod safety;
 pub(crate) mod skip;
 pub(crate) mod soak;
 pub(crate) mod store_servers;
+pub(crate) mod switch;
+pub(crate) mod values;
 pub(crate) mod wait;
 
 /// Prints a line to the test's output.

@@ -26,6 +26,7 @@ mod destroy;
 mod disaster;
 mod drain;
 mod enrolment;
+mod fixture;
 mod hooks;
 mod hosts;
 mod interrupted;

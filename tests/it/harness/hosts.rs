@@ -4,6 +4,7 @@
 //! would not create, so a new test that uses one states why.
 
 mod advice;
+mod bucket;
 mod builds;
 mod files;
 mod killing;
@@ -21,7 +22,6 @@ use std::{
     fmt::Write as _,
     fs,
     path::{Path, PathBuf},
-    thread::JoinHandle,
     time::Duration,
 };
 
@@ -29,9 +29,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-use super::{child::Process, manager, netns, netns::Network, phrases, wait};
+use super::{child::Process, manager, mount::SmallDisk, netns, netns::Network, phrases, wait};
+pub(crate) use bucket::BUCKET;
 pub(crate) use builds::Build;
 pub(crate) use load::Load;
+pub(crate) use netns::joined;
 pub(crate) use production::Profile;
 
 /// The operator's machine.
@@ -55,6 +57,8 @@ enum AgentsHave {
 /// Hosts with agents. Dropping this kills all their processes.
 #[derive(Debug)]
 pub(crate) struct Hosts {
+    /// Declared before `root`, so that they are unmounted before it is deleted.
+    disks: BTreeMap<u8, SmallDisk>,
     root: TempDir,
     pub(crate) network: Network,
     /// Host numbers in the spec: 15 is 10.0.34.15. [`Hosts::node`] names its node.
@@ -142,6 +146,7 @@ impl Hosts {
         let root = tempfile::Builder::new().prefix("em-").tempdir()?;
         let agents = all.iter().map(|_| None).collect();
         Ok(Self {
+            disks: BTreeMap::new(),
             root,
             network,
             numbers,
@@ -414,11 +419,6 @@ impl Drop for Hosts {
         drop(gone);
         super::panics::check_logs(self.root.path());
     }
-}
-
-/// Joins a thread and returns its result. A panic becomes an error.
-pub(crate) fn joined<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
-    thread.join().map_err(|_panic| anyhow!("a thread of the test panicked"))?
 }
 
 /// Copies a directory recursively.

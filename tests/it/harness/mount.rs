@@ -5,6 +5,12 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
+/// The free space of the file system that holds `path`.
+pub(crate) fn free_bytes(path: &Path) -> Result<u64> {
+    let statistics = nix::sys::statvfs::statvfs(path)?;
+    Ok(statistics.blocks_available() * statistics.fragment_size())
+}
+
 /// A tmpfs that is unmounted when dropped.
 #[derive(Debug)]
 pub(crate) struct SmallDisk(PathBuf);

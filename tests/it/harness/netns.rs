@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
@@ -19,7 +19,7 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{skip, wait};
+use super::{skip, switch::Switch, wait};
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -28,6 +28,7 @@ static MADE: AtomicU32 = AtomicU32::new(0);
 pub(crate) struct Network {
     prefix: String,
     hosts: Vec<u8>,
+    switch: Option<Switch>,
 }
 
 impl Network {
@@ -39,25 +40,54 @@ impl Network {
         skip::unless_root()?;
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("em{}-{number}", std::process::id());
-        let network = Self { prefix, hosts: hosts.to_vec() };
-        let switch = network.switch();
-        ip(&["netns", "add", &switch])?;
-        ip(&["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
-        ip(&["-n", &switch, "link", "set", "br0", "up"])?;
+        let mut network = Self { prefix, hosts: Vec::new(), switch: None };
+        let bridge = network.bridge_namespace();
+        ip(&["netns", "add", &bridge])?;
+        ip(&["-n", &bridge, "link", "add", "br0", "up", "type", "bridge"])?;
         for host in hosts {
-            let (name, port) = (network.name(*host), format!("v{host}"));
-            ip(&["netns", "add", &name])?;
-            ip(&["-n", &name, "link", "set", "lo", "up"])?;
-            ip(&[
-                "-n", &name, "link", "add", "eth0", "type", "veth", "peer", "name", &port, "netns",
-                &switch,
-            ])?;
-            let address = format!("{}/24", address(*host));
-            ip(&["-n", &name, "addr", "add", &address, "dev", "eth0"])?;
-            ip(&["-n", &name, "link", "set", "eth0", "up"])?;
-            ip(&["-n", &switch, "link", "set", &port, "master", "br0", "up"])?;
+            network.add(*host)?;
         }
         Ok(network)
+    }
+
+    /// Creates another host.
+    pub(crate) fn add(&mut self, host: u8) -> Result<()> {
+        self.hosts.push(host);
+        let (name, port, bridge) = (self.name(host), format!("v{host}"), self.bridge_namespace());
+        ip(&["netns", "add", &name])?;
+        ip(&["-n", &name, "link", "set", "lo", "up"])?;
+        ip(&[
+            "-n", &name, "link", "add", "eth0", "type", "veth", "peer", "name", &port, "netns",
+            &bridge,
+        ])?;
+        ip(&["-n", &name, "addr", "add", &format!("{}/24", address(host)), "dev", "eth0"])?;
+        ip(&["-n", &name, "link", "set", "eth0", "up"])?;
+        ip(&["-n", &bridge, "link", "set", &port, "master", "br0", "up"])?;
+        self.switch.clone().map_or(Ok(()), |switch| self.attach(host, switch))
+    }
+
+    /// The switch that delays and counts traffic. The first call moves all hosts to it from the
+    /// kernel's bridge, which is cheaper. Open connections survive that.
+    pub(crate) fn switch(&mut self) -> Result<Switch> {
+        if let Some(switch) = &self.switch {
+            return Ok(switch.clone());
+        }
+        let switch = self.switch.insert(Switch::start()).clone();
+        self.hosts.iter().try_for_each(|host| self.attach(*host, switch.clone()))?;
+        Ok(switch)
+    }
+
+    fn attach(&self, host: u8, switch: Switch) -> Result<()> {
+        // Common distributions use CUBIC, which fills queues. This machine's default may not.
+        let (name, subnet) = (self.name(host), format!("{}/24", address(0)));
+        ip(&["-n", &name, "route", "replace", &subnet, "dev", "eth0", "congctl", "cubic"])?;
+        joined(spawn_in(self.bridge_namespace(), move || {
+            let [bridge, tap, port] = ["b", "t", "v"].map(|kind| format!("{kind}{host}"));
+            switch.attach(host, &tap)?;
+            ip(&["link", "add", &bridge, "up", "type", "bridge"])?;
+            ip(&["link", "set", &tap, "master", &bridge, "txqueuelen", "10000", "up"])?;
+            ip(&["link", "set", &port, "master", &bridge])
+        }))
     }
 
     /// Name of a host's namespace.
@@ -65,18 +95,18 @@ impl Network {
         format!("{}-{host}", self.prefix)
     }
 
-    fn switch(&self) -> String {
+    fn bridge_namespace(&self) -> String {
         format!("{}-sw", self.prefix)
     }
 
     /// Disconnects a host from the network.
     pub(crate) fn cut(&self, host: u8) -> Result<()> {
-        ip(&["-n", &self.switch(), "link", "set", &format!("v{host}"), "down"])
+        ip(&["-n", &self.bridge_namespace(), "link", "set", &format!("v{host}"), "down"])
     }
 
     /// Reconnects a host.
     pub(crate) fn heal(&self, host: u8) -> Result<()> {
-        ip(&["-n", &self.switch(), "link", "set", &format!("v{host}"), "up"])
+        ip(&["-n", &self.bridge_namespace(), "link", "set", &format!("v{host}"), "up"])
     }
 
     /// Blocks traffic between two hosts. Other hosts still reach both.
@@ -133,12 +163,7 @@ impl Network {
         host: u8,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> thread::JoinHandle<Result<T>> {
-        let path = format!("/run/netns/{}", self.name(host));
-        thread::spawn(move || {
-            let file = File::open(&path).with_context(|| path.clone())?;
-            setns(file, CloneFlags::CLONE_NEWNET)?;
-            work()
-        })
+        spawn_in(self.name(host), work)
     }
 }
 
@@ -147,8 +172,26 @@ impl Drop for Network {
         for host in &self.hosts {
             drop(ip(&["netns", "del", &self.name(*host)]));
         }
-        drop(ip(&["netns", "del", &self.switch()]));
+        drop(ip(&["netns", "del", &self.bridge_namespace()]));
     }
+}
+
+/// Moves this thread into a network namespace.
+pub(crate) fn enter(namespace: &str) -> Result<()> {
+    let path = format!("/run/netns/{namespace}");
+    Ok(setns(File::open(&path).context(path)?, CloneFlags::CLONE_NEWNET)?)
+}
+
+fn spawn_in<T: Send + 'static>(
+    namespace: String,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> thread::JoinHandle<Result<T>> {
+    thread::spawn(move || enter(&namespace).and_then(|()| work()))
+}
+
+/// Joins a thread and returns its result. A panic becomes an error.
+pub(crate) fn joined<T>(thread: thread::JoinHandle<Result<T>>) -> Result<T> {
+    thread.join().map_err(|_panic| anyhow!("a thread of the test panicked"))?
 }
 
 /// Bind-mounts each source on its mount point, for this thread and its child processes only.

@@ -88,6 +88,12 @@ impl S3 {
         Ok(disk::replace(&RealDisk, &self.dir.path().join("fault"), how.as_bytes())?)
     }
 
+    /// The number of requests served whose path contains `part`. `call` is `list`, `part`, an HTTP
+    /// method in lower case, or empty for all.
+    pub(crate) fn requests(&self, call: &str, part: &str) -> Result<usize> {
+        Ok(self.calls()?.lines().filter(|it| it.starts_with(call) && it.contains(part)).count())
+    }
+
     /// A `CALL PATH` line for each request served.
     pub(crate) fn calls(&self) -> Result<String> {
         Ok(fs::read_to_string(self.dir.path().join("calls"))?)

@@ -2,6 +2,7 @@
 //! none sees the files of another host or of the workstation.
 
 use std::{
+    collections::btree_map::Entry,
     fs::{self, File},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -10,7 +11,7 @@ use std::{
 use anyhow::{Context, Result};
 
 use super::{Hosts, OPERATOR, builds::PROGRAMS};
-use crate::harness::mount::SmallDisk;
+use crate::harness::mount::{self, SmallDisk};
 
 /// The directories that every machine has to itself. A host also has its own `/etc` and programs.
 const PRIVATE: [&str; 5] = ["/run", "/srv", "/var/backups", "/var/lib", "/var/log"];
@@ -62,6 +63,11 @@ impl Hosts {
         if number == OPERATOR {
             return Ok(mounts);
         }
+        if self.disks.contains_key(&number) {
+            // Renames and hard links work only within one mount.
+            mounts.retain(|(_, path): &(_, PathBuf)| !path.starts_with("/var"));
+            mounts.push((self.file(number, "/var"), "/var".into()));
+        }
         mounts.push((self.own_etc(number)?, "/etc".into()));
         mounts.push((self.created(number, PROGRAMS)?, PROGRAMS.into()));
         mounts.push((self.boot_id(number), super::machines::BOOT_ID.into()));
@@ -74,6 +80,21 @@ impl Hosts {
         }
         mounts.push((home, self.root.path().to_owned()));
         Ok(mounts)
+    }
+
+    /// Gives a host a disk for `/var`, unless it has one.
+    pub(super) fn mount_var(&mut self, number: u8, megabytes: u64) -> Result<()> {
+        let var = self.file(number, "/var");
+        if let Entry::Vacant(entry) = self.disks.entry(number) {
+            entry.insert(SmallDisk::mount(&var, &(megabytes * 1_000_000).to_string())?);
+            fs::set_permissions(var, fs::Permissions::from_mode(0o755))?;
+        }
+        Ok(())
+    }
+
+    /// The free space for a host's data and backups.
+    pub(crate) fn free_bytes(&self, number: u8) -> Result<u64> {
+        mount::free_bytes(&self.file(number, "/var"))
     }
 
     /// Mounts a disk on a host's data directory, and reboots the host so that it sees the disk.
@@ -113,6 +134,7 @@ impl Hosts {
     pub(crate) fn erase(&mut self, number: u8) -> Result<()> {
         self.power_off(number)?;
         crate::harness::panics::check_logs(&self.root_of(number));
+        self.disks.remove(&number);
         fs::remove_dir_all(self.own_etc(number)?)?;
         fs::remove_dir_all(self.root_of(number)).context("erase the host")
     }

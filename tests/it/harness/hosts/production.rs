@@ -37,6 +37,10 @@ const ACCOUNTS: [&[&str]; 8] = [
     &["auth", "enable"],
 ];
 
+/// The users of [`Hosts::with_auth`]. The agents create `root`.
+const DECLARED_ACCOUNTS: &str = "user = [{ name = 'admin', roles = ['root'] }, { name = 'app', roles = ['app'] }]\n\
+    role = [{ name = 'app', read-write = '' }]";
+
 /// The variable parts of the production profile.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Profile<'a> {
@@ -51,12 +55,23 @@ pub(crate) struct Profile<'a> {
     pub(crate) settings: &'a str,
     /// Whether the agents support [`Hosts::kill_at`].
     pub(crate) is_killable: bool,
+    /// The size of each host's `/var`, which holds its data, backups and logs, in units of 10^6
+    /// bytes. `None` means no limit.
+    pub(crate) disk_mb: Option<u64>,
 }
 
 impl<'a> Profile<'a> {
     /// Three hosts with this server and the programs under test.
     pub(crate) const fn of(server: Kind) -> Self {
-        Self { server, hosts: 3, spare: 0, build: Build::This, settings: "", is_killable: false }
+        Self {
+            server,
+            hosts: 3,
+            spare: 0,
+            build: Build::This,
+            settings: "",
+            is_killable: false,
+            disk_mb: None,
+        }
     }
 
     /// Three hosts with `etcd-node` and these settings.
@@ -71,6 +86,7 @@ pub(super) struct Production {
     /// The spec that `init` wrote.
     initial: Table,
     server: Kind,
+    disk_mb: Option<u64>,
 }
 
 impl Hosts {
@@ -81,6 +97,16 @@ impl Hosts {
     pub(crate) fn new(profile: Profile<'_>) -> Result<Self> {
         let hosts = Self::before_apply(profile)?;
         hosts.form()?;
+        Ok(hosts)
+    }
+
+    /// Like [`Hosts::new`], but from `init --auth`, so that the agents enable authentication.
+    pub(crate) fn with_auth(profile: Profile<'_>) -> Result<Self> {
+        let mut hosts = Self::initialized_with(profile, &["--auth"])?;
+        let production = hosts.production.as_mut().context("the production profile")?;
+        merge_text(&mut production.initial, DECLARED_ACCOUNTS)?;
+        hosts.write_spec(profile.settings)?;
+        hosts.apply()?;
         Ok(hosts)
     }
 
@@ -112,14 +138,15 @@ impl Hosts {
         hosts.agents_have =
             if profile.is_killable { AgentsHave::KillSwitch } else { AgentsHave::OwnPrograms };
         hosts.data_dir = NAME;
-        hosts.production = Some(Production { initial: Table::new(), server: profile.server });
+        let Profile { server, disk_mb, .. } = profile;
+        hosts.production = Some(Production { initial: Table::new(), server, disk_mb });
         hosts.install_on_workstation(profile.build)?;
 
         let addresses: Vec<String> = hosts.numbers.iter().map(|it| hosts.host(*it)).collect();
         let mut init = [&["init", NAME], options].concat();
         init.extend(addresses.iter().map(String::as_str));
         hosts.succeed(&init)?;
-        hosts.production = Some(Production { initial: hosts.read_spec()?, server: profile.server });
+        hosts.production = Some(Production { initial: hosts.read_spec()?, server, disk_mb });
         hosts.write_spec(profile.settings)?;
         for user in ["root", "app"] {
             hosts.succeed(&["pki", "issue", user, "--for", "client"])?;
@@ -140,6 +167,9 @@ impl Hosts {
     #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn join(&mut self, number: u8, build: Build) -> Result<()> {
         self.new_boot_id(number)?;
+        if let Some(megabytes) = self.production.as_ref().and_then(|it| it.disk_mb) {
+            self.mount_var(number, megabytes)?;
+        }
         self.install(number, build)?;
         self.install_server(number, self.server())?;
         let token = self.succeed(&["token", &self.host(number)])?;

@@ -9,6 +9,7 @@ use crate::harness::{
     api,
     ctl::Said,
     oracle::{self, Version},
+    values,
 };
 
 impl Hosts {
@@ -49,6 +50,14 @@ impl Hosts {
         let options: Vec<&str> = options.iter().map(String::as_str).collect();
         let program = oracle::tool(Version::V35, "etcdctl")?;
         joined(self.run_on(OPERATOR, program, &[&options, arguments].concat()))
+    }
+
+    /// Writes partly compressible values under `prefix` as `app`. Returns the last revision.
+    pub(crate) fn fill(&self, prefix: &str, megabytes: u64) -> Result<i64> {
+        let (url, prefix) = (self.url(self.numbers[0]), prefix.to_owned());
+        joined(self.as_user("app", async move || {
+            values::fill(&mut api::Api::lazy(&url)?.kv, &prefix, megabytes).await
+        }))
     }
 
     /// Runs `work` in the background on the workstation. Each [`api::Api`] that it creates connects
