@@ -3,7 +3,6 @@
 
 use std::{
     fs,
-    path::Path,
     sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::{Duration, Instant},
@@ -18,7 +17,7 @@ use crate::{
     load::Load,
     managed::Managed,
     report::{self, median},
-    servers::{QUOTA_BYTES, READY_MAX},
+    servers::{self, QUOTA_BYTES, READY_MAX},
     target::Target,
     usage,
 };
@@ -131,7 +130,7 @@ pub(crate) async fn large(contents: Contents, members: usize) -> Result<()> {
 
 /// The pids of all processes that run this build's programs.
 fn processes() -> Vec<u32> {
-    let dir = Path::new(env!("CARGO_BIN_EXE_etcd-manager")).parent();
+    let dir = Some(servers::programs());
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     let own =
         all.filter(|it| fs::read_link(it.path().join("exe")).is_ok_and(|exe| exe.parent() == dir));

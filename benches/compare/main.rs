@@ -6,6 +6,7 @@
 
 mod backups;
 mod calls;
+mod cost;
 mod failover;
 mod fill;
 mod floor;
@@ -14,8 +15,10 @@ mod large;
 mod load;
 mod managed;
 mod neighbours;
+mod network;
 mod patroni;
 mod production;
+mod protection;
 mod recovery;
 mod repeat;
 mod report;
@@ -23,6 +26,25 @@ mod servers;
 mod target;
 mod usage;
 mod watch;
+
+#[path = "../../tests/it/harness"]
+#[expect(dead_code, unused_imports, unused_macros, reason = "the system tests use the rest")]
+mod harness {
+    pub(crate) mod child;
+    pub(crate) mod mount;
+    pub(crate) mod netns;
+    pub(crate) mod oracle;
+    pub(crate) mod panics;
+    pub(crate) mod ports;
+    pub(crate) mod s3;
+    pub(crate) mod safety;
+    pub(crate) mod skip;
+    pub(crate) mod switch;
+    pub(crate) mod values;
+    pub(crate) mod wait;
+
+    use crate::report::progress as note;
+}
 
 use std::{
     path::{Path, PathBuf},
@@ -33,9 +55,12 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use oracle::Version;
 
+use harness::switch::Switch;
 use large::Large;
 use load::Load;
+use network::Distance;
 use production::Production;
+use protection::Protection;
 use report::Outcome;
 use servers::{Program, Servers};
 use target::Target;
@@ -82,7 +107,7 @@ struct Options {
     #[arg(long, default_value_t = 5)]
     failovers: usize,
     /// Measure only the loads, on the cluster that `init --auth` creates. Needs root.
-    #[arg(long, conflicts_with = "floor")]
+    #[arg(long, conflicts_with_all = ["floor", "only_large", "only_failovers", "only_recoveries", "only_backups"])]
     production: bool,
     /// Measure only the loads.
     #[arg(long)]
@@ -96,6 +121,9 @@ struct Options {
     /// Use this etcd-node instead of cargo's, in the measurements without a manager.
     #[arg(long, conflicts_with = "production")]
     node: Option<PathBuf>,
+    /// Use the etcd-manager and etcd-node in this directory, such as a release, instead of cargo's.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
     /// Measure only failovers.
     #[arg(long)]
     only_failovers: bool,
@@ -114,6 +142,10 @@ struct Options {
     /// Passed by cargo; ignored.
     #[arg(long, hide = true)]
     bench: bool,
+    #[command(flatten)]
+    protection: Protection,
+    #[command(flatten)]
+    distance: Distance,
 }
 
 /// Accepts a minor version (`3.7`) or its pinned release.
@@ -131,22 +163,29 @@ fn main() -> Result<()> {
     if let Some(node) = &options.node {
         servers::NODE.get_or_init(|| node.clone());
     }
-    if options.production {
-        production::isolate()?;
+    if let Some(dir) = &options.programs {
+        let dir = dir.canonicalize().with_context(|| format!("--programs {}", dir.display()))?;
+        servers::PROGRAMS.get_or_init(|| dir);
     }
+    let needs_switch = options.distance.is_set() || options.protection.megabytes.is_some();
+    let switch = if needs_switch || options.production {
+        network::isolate(needs_switch.then_some(options.distance))?
+    } else {
+        None
+    };
     // Two workers, like the client runtime of a node, which the floor must match.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match options.serve_floor {
         Some(port) => runtime.block_on(runtime.spawn(floor::serve(port)))?,
-        None => runtime.block_on(Box::pin(run(&options))),
+        None => runtime.block_on(Box::pin(run(&options, switch))),
     }
 }
 
-async fn run(options: &Options) -> Result<()> {
+async fn run(options: &Options, switch: Option<Switch>) -> Result<()> {
     let Options { only_loads, only_large, only_failovers, only_recoveries, only_backups, .. } =
         *options;
-    let only_loads = only_loads || options.production;
+    let only_loads = only_loads || network::is_isolated();
     let all = !(only_loads
         || only_large
         || only_failovers
@@ -156,6 +195,13 @@ async fn run(options: &Options) -> Result<()> {
     let (version, contents) = (options.against.number(), options.large.contents);
     let stock = || anyhow::Ok(Program::Stock { path: options.against.program("etcd")?, version });
     let compared = || (!options.only_ours).then(stock).transpose();
+    if let Some(switch) = switch.filter(|_| options.protection.megabytes.is_some()) {
+        let etcdctl = options.against.program("etcdctl")?;
+        for program in [Some(Program::Ours), compared()?].iter().flatten() {
+            Box::pin(options.protection.measure(program, &etcdctl, &switch)).await?;
+        }
+        return Ok(());
+    }
     if all || only_loads {
         loads(options, compared()?).await?;
     }
@@ -223,7 +269,7 @@ async fn unmanaged(program: &Program, load: Load, length: Duration) -> Result<Ou
 
 /// Runs one load on a fresh cluster from `init`, and checks that the deltas kept up.
 async fn in_production(program: &Program, load: Load, length: Duration) -> Result<Outcome> {
-    let cluster = Production::start(program).await?;
+    let cluster = Production::start(program, None, None).await?;
     let (target, pids) = (cluster.target()?, cluster.pids().await?);
     let outcome = measure(load, length, target, pids, cluster.root()).await?;
     cluster.wait_for_deltas().await?;

@@ -121,12 +121,13 @@ impl Drop for Managed {
     }
 }
 
-/// Runs the manager with its spec and its contexts in `root`, and returns its output.
+/// Runs the manager with its spec, contexts and temporary files in `root`, and returns its output.
 #[expect(clippy::disallowed_methods, reason = "the benchmark runs the manager")]
 pub(crate) fn run_in(root: &Path, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_etcd-manager"))
+    let output = Command::new(servers::programs().join("etcd-manager"))
         .args(arguments)
         .current_dir(root)
+        .env("TMPDIR", root)
         .env("XDG_CONFIG_HOME", root)
         .env_remove("ETCD_MANAGER_CONTEXT")
         .output()?;

@@ -4,31 +4,32 @@
 
 use std::{
     fs::{self, File},
-    path::Path,
+    io::Write,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
-use nix::sched::{CloneFlags, unshare};
+use nix::{
+    mount::{MntFlags, umount2},
+    sys::signal::{SIGKILL, kill},
+    unistd::Pid,
+};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use crate::{servers::Program, target::Target};
+use crate::{
+    harness::{netns::address, s3::S3, wait},
+    network::{self, HOSTS},
+    servers::{self, Program},
+    target::Target,
+};
 
-const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const AGENT_PORT: u16 = 2378;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const POLLS_MAX: usize = 240;
-
-/// Moves this process into a private network with three hosts. Call it before starting threads.
-pub(crate) fn isolate() -> Result<()> {
-    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
-        .context("cannot create namespaces: run --production as root")?;
-    ensure!(script()?.arg("network").status()?.success(), "cannot create the hosts' network");
-    Ok(())
-}
 
 fn script() -> Result<Command> {
     let mut command =
@@ -46,13 +47,32 @@ pub(crate) struct Production {
 
 impl Production {
     /// Creates the cluster and two users, and waits until its first backups are finished.
-    pub(crate) async fn start(program: &Program) -> Result<Self> {
+    /// With `disk_mb`, each host and the workstation have a file system of that size.
+    pub(crate) async fn start(
+        program: &Program,
+        disk_mb: Option<u64>,
+        bucket: Option<&S3>,
+    ) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("em-bench-").tempdir()?;
         let mut cluster = Self { hosts: Vec::new(), root };
-        cluster.run(&[&["init", "bench", "--auth"], HOSTS.as_slice()].concat())?;
+        if let Some(size) = disk_mb {
+            for path in
+                [cluster.root().to_owned()].into_iter().chain(HOSTS.map(|it| cluster.disk(it)))
+            {
+                let status = script()?.arg("disk").arg(&path).arg(size.to_string()).status()?;
+                ensure!(status.success(), "cannot mount a disk on {}", path.display());
+            }
+        }
+        let (addresses, credentials) = (HOSTS.map(address), bucket.map(S3::credentials));
+        let mut init = vec!["init", "bench", "--auth"];
+        init.extend(addresses.iter().map(String::as_str));
+        if let Some(file) = &credentials {
+            init.extend(["--backup-to", "s3://one/backups", "--credentials-file", file]);
+        }
+        cluster.run(&init)?;
         cluster.install(program)?;
-        for (number, host) in (1..).zip(HOSTS) {
-            cluster.boot(number, host).await?;
+        for number in HOSTS {
+            cluster.boot(number, &address(number)).await?;
         }
         cluster.run(&["apply", "--yes"])?;
         cluster.run(&["user", "add", "app", "--prefix", "/", "--yes"])?;
@@ -65,8 +85,9 @@ impl Production {
     fn install(&self, program: &Program) -> Result<()> {
         let bin = self.root().join("bin");
         fs::create_dir_all(&bin)?;
-        fs::copy(env!("CARGO_BIN_EXE_etcd-manager"), bin.join("etcd-manager"))?;
-        fs::copy(env!("CARGO_BIN_EXE_etcd-node"), bin.join("etcd-node"))?;
+        for name in ["etcd-manager", "etcd-node"] {
+            fs::copy(servers::programs().join(name), bin.join(name))?;
+        }
         let Program::Stock { path, version } = program else { return Ok(()) };
         for name in ["etcd", "etcdutl"] {
             fs::copy(path.with_file_name(name), bin.join(name))?;
@@ -83,7 +104,8 @@ impl Production {
         fs::write(self.root().join(format!("token{number}")), self.run(&["token", host])?)?;
         let log = self.root().join(format!("host{number}.log"));
         let (mut command, output) = (script()?, File::create(&log)?);
-        command.args(["boot", &number.to_string()]).current_dir(self.root());
+        command.args(["boot", &number.to_string(), &network::get().name(number)]);
+        command.current_dir(self.root()).stdin(Stdio::piped());
         self.hosts.push(command.stdout(output.try_clone()?).stderr(output).spawn()?);
         for _ in 0..POLLS_MAX {
             if TcpStream::connect((host, AGENT_PORT)).await.is_ok() {
@@ -91,7 +113,37 @@ impl Production {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        anyhow::bail!("the agent on {host} did not start:\n{}", fs::read_to_string(log)?)
+        anyhow::bail!("the agent on {host} did not start:\n{}", self.log(number)?)
+    }
+
+    /// The output of a host's agent, and of its manual restore.
+    pub(crate) fn log(&self, host: u8) -> Result<String> {
+        Ok(fs::read_to_string(self.root().join(format!("host{host}.log")))?)
+    }
+
+    /// Kills the agents and the members, and has each host restore and serve its copy of the snapshot.
+    pub(crate) fn replace_with_snapshot(&self) -> Result<()> {
+        let kill_all = || {
+            let each = HOSTS.map(|host| Self::kill(host, &["etcd-manager", "etcd", "etcd-node"]));
+            ensure!(each.into_iter().sum::<Result<usize>>()? == 0, "processes remain");
+            Ok(())
+        };
+        wait::until_blocking(servers::READY_MAX, "the old members have exited", kill_all)?;
+        let members = HOSTS.map(|it| format!("n{it}=https://{}:2380", address(it))).join(",");
+        for (host, process) in HOSTS.into_iter().zip(&self.hosts) {
+            writeln!(process.stdin.as_ref().context("a pipe")?, "{} {members}", address(host))?;
+        }
+        Ok(())
+    }
+
+    /// Kills these programs on one host, and returns the number of their processes.
+    pub(crate) fn kill(host: u8, names: &[&str]) -> Result<usize> {
+        let mut pids = network::get().processes(host)?;
+        pids.retain(|pid| is_named(pid.cast_unsigned(), names));
+        for pid in &pids {
+            kill(Pid::from_raw(*pid), SIGKILL).unwrap_or_default();
+        }
+        Ok(pids.len())
     }
 
     /// Waits until the deltas cover all writes so far.
@@ -122,21 +174,18 @@ impl Production {
     /// the temporary member that tests a backup to exit.
     pub(crate) async fn pids(&self) -> Result<(Vec<u32>, Vec<u32>)> {
         for _ in 0..POLLS_MAX {
-            let servers = self.processes(&["etcd", "etcd-node"]);
+            let servers = processes(&["etcd", "etcd-node"])?;
             if servers.len() == HOSTS.len() {
-                return Ok((servers, self.processes(&["etcd-manager"])));
+                return Ok((servers, processes(&["etcd-manager"])?));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        anyhow::bail!("{} servers are running", self.processes(&["etcd", "etcd-node"]).len())
+        anyhow::bail!("{} servers are running", processes(&["etcd", "etcd-node"])?.len())
     }
 
-    fn processes(&self, names: &[&str]) -> Vec<u32> {
-        let is_named = |pid: &u32| {
-            fs::read_to_string(format!("/proc/{pid}/comm"))
-                .is_ok_and(|it| names.contains(&it.trim()))
-        };
-        self.hosts.iter().flat_map(|host| descendants(host.id())).filter(is_named).collect()
+    /// A host's `/var`.
+    pub(crate) fn disk(&self, host: u8) -> PathBuf {
+        self.root().join(format!("h{host}/var"))
     }
 
     /// The directory that holds all data and logs.
@@ -144,34 +193,33 @@ impl Production {
         self.root.path()
     }
 
-    fn status(&self) -> Result<Value> {
+    pub(crate) fn status(&self) -> Result<Value> {
         Ok(serde_json::from_str(&self.run(&["status", "--output", "json"])?)?)
     }
 
-    fn run(&self, arguments: &[&str]) -> Result<String> {
+    /// Runs `etcd-manager` on the workstation. It must succeed.
+    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
         crate::managed::run_in(self.root(), arguments)
     }
 }
 
 impl Drop for Production {
     fn drop(&mut self) {
-        for host in &mut self.hosts {
-            // Killing the host's first process ends the others before `wait` returns.
-            let first = children(host.id()).first().copied().unwrap_or_else(|| host.id());
-            let pid = nix::unistd::Pid::from_raw(first.cast_signed());
-            if nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok() {
-                drop(host.wait());
+        for (host, process) in HOSTS.into_iter().zip(&mut self.hosts) {
+            if network::get().kill_processes(host).is_ok() {
+                drop(process.wait());
             }
         }
+        // This also unmounts the hosts' disks, and fails if there are none.
+        umount2(self.root(), MntFlags::MNT_DETACH).unwrap_or_default();
     }
 }
 
-fn children(parent: u32) -> Vec<u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| crate::usage::parent(*pid).is_ok_and(|it| it == u64::from(parent))).collect()
+fn is_named(pid: u32, names: &[&str]) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| names.contains(&it.trim()))
 }
 
-fn descendants(parent: u32) -> Vec<u32> {
-    children(parent).into_iter().flat_map(|pid| [vec![pid], descendants(pid)].concat()).collect()
+/// The processes of these programs on all hosts.
+fn processes(names: &[&str]) -> Result<Vec<u32>> {
+    Ok(network::processes()?.into_iter().filter(|pid| is_named(*pid, names)).collect())
 }

@@ -145,7 +145,7 @@ async fn once(stock: &Program, contents: Contents) -> Result<(Duration, Duration
 
 /// Deletes a data directory. Retries, because the node may be restarting.
 #[expect(clippy::disallowed_methods, reason = "the benchmark simulates lost disks")]
-fn lose(dir: &Path) -> Result<()> {
+pub(crate) fn lose(dir: &Path) -> Result<()> {
     for _ in 0..100 {
         if fs::remove_dir_all(dir).is_ok() {
             return Ok(());

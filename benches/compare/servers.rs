@@ -1,4 +1,4 @@
-//! Starts, restarts, extends and restores the unmanaged loopback nodes of one round.
+//! Starts, restarts, extends and restores the unmanaged nodes of one round.
 
 use std::{
     fs::{self, File},
@@ -20,7 +20,7 @@ use wire::etcdserverpb::{
     maintenance_client::MaintenanceClient,
 };
 
-use crate::usage;
+use crate::{harness::netns, network, usage};
 
 /// The space quota of all nodes: twice the largest store that is measured, and its free pages.
 pub(crate) const QUOTA_BYTES: u64 = 32 << 30;
@@ -34,6 +34,14 @@ const LOG_LINES: usize = 10;
 
 /// The value of `--node`.
 pub(crate) static NODE: OnceLock<PathBuf> = OnceLock::new();
+
+/// The value of `--programs`.
+pub(crate) static PROGRAMS: OnceLock<PathBuf> = OnceLock::new();
+
+/// The directory of the `etcd-manager` and `etcd-node` to measure.
+pub(crate) fn programs() -> &'static Path {
+    PROGRAMS.get_or_init(|| Path::new(env!("CARGO_BIN_EXE_etcd-manager")).with_file_name(""))
+}
 
 /// A server to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,6 +66,8 @@ pub(crate) struct Servers {
 #[derive(Debug)]
 struct Node {
     name: String,
+    /// `None` for the loopback interface.
+    host: Option<u8>,
     client_port: u16,
     peer_port: u16,
     /// The member ID, if the node was added to the running cluster as a learner.
@@ -84,7 +94,7 @@ impl Program {
 
     fn path(&self) -> Result<PathBuf> {
         Ok(match self {
-            Self::Ours => NODE.get_or_init(|| env!("CARGO_BIN_EXE_etcd-node").into()).clone(),
+            Self::Ours => NODE.get_or_init(|| programs().join("etcd-node")).clone(),
             Self::Stock { path, .. } => path.clone(),
             Self::Floor => std::env::current_exe()?,
         })
@@ -166,7 +176,7 @@ impl Servers {
         let revision = revision(&url).await?;
         let mut node = Node::new(at, &free_ports(2)?);
         let request =
-            MemberAddRequest { peer_ur_ls: vec![loopback(node.peer_port)], is_learner: true };
+            MemberAddRequest { peer_ur_ls: vec![node.url_of(node.peer_port)], is_learner: true };
         let added = ClusterClient::new(connect(&url).await?).member_add(request).await?;
         node.learner_id = Some(added.into_inner().member.context("the new member")?.id);
         self.nodes.push(node);
@@ -225,7 +235,12 @@ impl Servers {
             Program::Floor => vec![format!("--serve-floor={}", node.client_port)],
             Program::Ours | Program::Stock { .. } => self.flags(node),
         };
-        let process = Process::start(&self.program.path()?, &arguments, self.log(node))?;
+        let (program, log) = (self.program.path()?, self.log(node));
+        let start = move || Process::start(&program, &arguments, log);
+        let process = match node.host {
+            Some(host) => netns::joined(network::get().on(host, start))?,
+            None => start()?,
+        };
         self.nodes[at].process = Some(process);
         Ok(())
     }
@@ -235,7 +250,7 @@ impl Servers {
         let mut flags = vec![
             format!("--listen-client-urls={}", node.url()),
             format!("--advertise-client-urls={}", node.url()),
-            format!("--listen-peer-urls={}", loopback(node.peer_port)),
+            format!("--listen-peer-urls={}", node.url_of(node.peer_port)),
             format!("--initial-cluster-state={state}"),
             format!("--quota-backend-bytes={QUOTA_BYTES}"),
             format!("--snapshot-count={SNAPSHOT_COUNT}"),
@@ -246,12 +261,12 @@ impl Servers {
 
     /// The flags that a node and its restore tool share.
     fn identity(&self, node: &Node) -> [String; 4] {
-        let member = |node: &Node| format!("{}={}", node.name, loopback(node.peer_port));
+        let member = |node: &Node| format!("{}={}", node.name, node.url_of(node.peer_port));
         let members: Vec<String> = self.nodes.iter().map(member).collect();
         [
             format!("--name={}", node.name),
             format!("--data-dir={}", self.data_directory(node).display()),
-            format!("--initial-advertise-peer-urls={}", loopback(node.peer_port)),
+            format!("--initial-advertise-peer-urls={}", node.url_of(node.peer_port)),
             format!("--initial-cluster={}", members.join(",")),
         ]
     }
@@ -268,11 +283,26 @@ impl Servers {
 impl Node {
     fn new(at: usize, ports: &[u16]) -> Self {
         let (client_port, peer_port) = (ports[0], ports[1]);
-        Self { name: format!("b{at}"), client_port, peer_port, learner_id: None, process: None }
+        let host = network::is_isolated().then(|| network::HOSTS[at]);
+        Self {
+            name: format!("b{at}"),
+            host,
+            client_port,
+            peer_port,
+            learner_id: None,
+            process: None,
+        }
     }
 
     fn url(&self) -> String {
-        loopback(self.client_port)
+        self.url_of(self.client_port)
+    }
+
+    fn url_of(&self, port: u16) -> String {
+        format!(
+            "http://{}:{port}",
+            self.host.map_or_else(|| "127.0.0.1".to_owned(), netns::address)
+        )
     }
 
     /// Waits for a read at `revision` or later. It is linearizable, except on a learner, which
@@ -374,8 +404,4 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
         .collect();
     ensure!(free.len() == count, "no {count} free ports");
     Ok(free)
-}
-
-fn loopback(port: u16) -> String {
-    format!("http://127.0.0.1:{port}")
 }

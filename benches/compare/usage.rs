@@ -151,9 +151,13 @@ pub(crate) fn reset_peak(pid: u32) -> Result<()> {
     fs::write(format!("/proc/{pid}/clear_refs"), "5").context("reset the peak RSS")
 }
 
-/// The ID of a process's parent.
-pub(crate) fn parent(pid: u32) -> Result<u64> {
-    field(&format!("/proc/{pid}/status"), "PPid")
+/// User and system time of the descendants that a process has reaped.
+pub(crate) fn children_cpu_time(pid: u32) -> Result<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let fields = stat.rsplit_once(')').context("a process name")?.1.split_whitespace();
+    // These are `cutime` and `cstime`, in hundredths of a second.
+    let ticks: u64 = fields.skip(13).take(2).map(str::parse::<u64>).sum::<Result<_, _>>()?;
+    Ok(Duration::from_millis(ticks * 10))
 }
 
 fn memory(pid: u32, name: &str) -> Result<u64> {
