@@ -41,7 +41,7 @@ fn hourly(count: u32, delta_bytes: u64) -> Inventory {
         manifest.id = id(hour);
         Backup { verified: Some(Verified::new(0)), ..Backup::unverified(manifest.clone()) }
     });
-    let delta = |hour| DeltaId { end: id(hour + 1), after: hour.into(), is_encrypted: false };
+    let delta = |hour: u32| DeltaId { end: id(hour + 1), after: hour.into(), is_encrypted: false };
     let deltas = (0..count).map(|hour| (delta(hour), delta_bytes)).collect();
     Inventory { backups: backups.collect(), deltas, ..Inventory::default() }
 }
@@ -161,7 +161,7 @@ proptest! {
         prop_assert_eq!(&with_orphans(&points, &Vec::from_iter(gone.clone())), &gone);
         for item in &gone {
             let cost = points[item.0].cost(item.1);
-            prop_assert!(cost <= if free < DISK_RESERVE { Cost::Unsent } else { Cost::History });
+            prop_assert!(cost <= Cost::History || cost == Cost::Unsent && free < DISK_RESERVE);
             let others = Vec::from_iter(gone.iter().copied().filter(|it| it != item));
             let others = with_orphans(&points, &others);
             // Deltas that go with their backup are only worth keeping together with it.
