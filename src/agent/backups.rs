@@ -231,7 +231,7 @@ impl Schedule {
 
     /// Prunes the directories, copies the last backup into each, and updates this host's warning.
     async fn maintain_directories(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
-        let rules = (record.clone(), dirs.spec.keep.clone(), dirs.keyring.clone());
+        let rules = (record.clone(), dirs.spec.for_dirs().keep, dirs.keyring.clone());
         let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
         let is_sound = self.maintenance_failed.is_none() && dirs.faults.is_empty();
         if is_waiting || is_sound && self.maintained_for.as_ref() == Some(&rules) {
