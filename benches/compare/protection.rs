@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use wire::etcdserverpb::{RangeRequest, kv_client::KvClient};
+use wire::etcdserverpb::{DeleteRangeRequest, RangeRequest, kv_client::KvClient};
 
 use crate::{
     cost::Meter,
@@ -101,7 +101,9 @@ impl Protection {
 }
 
 async fn delete(cluster: &Production) -> Result<()> {
-    cluster.run(&["ctl", "del", "--prefix", DELETED])?;
+    let (key, range_end) = (DELETED.into(), format!("{DELETED}~").into());
+    let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+    KvClient::new(cluster.target()?.channel(0).await?).delete_range(request).await?;
     cluster.wait_for_deltas().await
 }
 
