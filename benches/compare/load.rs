@@ -18,6 +18,8 @@ use crate::{
 /// Connections of a load, at most. Some loads use only one per member.
 const CONNECTIONS_MAX: usize = 100;
 const MEMBERS: usize = 3;
+/// The clients that write the keys for a load of reads.
+const WRITERS: usize = 20;
 
 /// One workload.
 #[derive(Debug, Clone, Copy)]
@@ -100,10 +102,18 @@ impl Load {
             channels.push(target.channel(number).await?);
         }
         if let What::Calls(Call::Get | Call::SerializableGet | Call::RangeThousand) = self.what {
-            let mut caller = Caller::new(channels[0].clone(), Call::Put).await?;
-            for number in 0..KEYS {
-                caller.call(number).await?;
+            // One put at a time would take minutes at a distance.
+            let mut writers = JoinSet::new();
+            for first in 0..WRITERS {
+                let mut caller = Caller::new(channels[0].clone(), Call::Put).await?;
+                writers.spawn(async move {
+                    for number in (0..KEYS).skip(first).step_by(WRITERS) {
+                        caller.call(number).await?;
+                    }
+                    Ok(())
+                });
             }
+            writers.join_all().await.into_iter().collect::<Result<()>>()?;
         }
         Ok(channels)
     }
