@@ -14,7 +14,9 @@ const LIMIT: usize = 128 * 1024 * 1024;
 #[expect(clippy::disallowed_methods, reason = "the test writes its program")]
 fn oom_kill_is_reported_and_is_not_a_crash_loop() -> Result<()> {
     let Some(cage) = Cage::new(LIMIT) else {
-        return Err(skip::unavailable("the test needs root and a memory control group"));
+        return Err(skip::unavailable(
+            "the test needs root and a cgroup that limits memory and swap",
+        ));
     };
     let managed = Managed::new(1, "")?;
     let (program, hungry) = (managed.root().join("program"), managed.root().join("hungry"));

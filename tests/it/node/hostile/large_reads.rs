@@ -151,7 +151,9 @@ async fn an_unread_response_gives_up_its_memory_to_a_waiting_call() -> Result<()
 #[tokio::test]
 async fn soak_fifty_reads_of_200_mb_fit_in_2_gib() -> Result<()> {
     let Some(cage) = Cage::new(2048 * MIB) else {
-        return Err(skip::unavailable("the test needs root and a memory control group"));
+        return Err(skip::unavailable(
+            "the test needs root and a cgroup that limits memory and swap",
+        ));
     };
     // The node enters the cgroup after it has started, so it is given the limit that it would derive.
     let cluster = filled(1024, 2000, Some(&cage)).await?;
