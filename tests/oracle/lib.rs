@@ -6,7 +6,7 @@ mod skip;
 
 use std::path::{Path, PathBuf};
 
-pub use skip::{Unavailable, require_root};
+pub use skip::{Unavailable, require_other_file_system, require_root};
 
 /// A minor version of etcd, of which one patch release is pinned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

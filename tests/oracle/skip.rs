@@ -3,6 +3,10 @@
 //! The test fails with [`Unavailable`], so it cleans up as after any failure. Outside CI, `tests/runner` finds
 //! the reason in a file and reports the test as skipped. In CI the failure stands.
 
+use std::{os::unix::fs::MetadataExt, path::Path};
+
+use nix::unistd::{AccessFlags, access};
+
 /// A tool or privilege that a test needs is missing.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -34,4 +38,19 @@ pub fn require_root() -> Result<(), Unavailable> {
         return Ok(());
     }
     Err(Unavailable::report("the test needs root, for namespaces, mounts or other users"))
+}
+
+/// Returns a directory for temporary files that is not on the file system of `path`.
+///
+/// # Errors
+/// If there is none, which skips the test.
+pub fn require_other_file_system(path: &Path) -> Result<&'static Path, Unavailable> {
+    let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
+    let is_other = |dir: &&Path| {
+        access(*dir, AccessFlags::W_OK).is_ok()
+            && device(path).is_some_and(|own| device(dir) != Some(own))
+    };
+    ["/dev/shm", "/tmp", "/var/tmp"].map(Path::new).into_iter().find(is_other).ok_or_else(|| {
+        Unavailable::report("the test needs a second file system at /dev/shm, /tmp or /var/tmp")
+    })
 }

@@ -4,10 +4,9 @@
 mod deleted;
 mod disks;
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use tempfile::TempDir;
 
 use crate::{
     crash::writers::{self, Writers},
@@ -42,25 +41,18 @@ fn data_dir(path: &Path) -> String {
     format!("data-dir = \"{}\"", path.display())
 }
 
-/// A temporary directory on another file system, if there is one.
-fn elsewhere(managed: &Managed) -> Result<Option<TempDir>> {
-    let dir = tempfile::Builder::new().prefix("em-").tempdir_in("/dev/shm")?;
-    let differs = fs::metadata(dir.path())?.dev() != fs::metadata(managed.root())?.dev();
-    Ok(Some(dir).filter(|_| differs))
-}
-
 /// Under load, moves one data directory by renaming, one WAL out of its data directory, and one
 /// data directory to another file system. Then moves them back.
 async fn all_move(kind: Kind) -> Result<()> {
     let managed = Managed::new(3, &spec(kind)?)?;
-    let other = elsewhere(&managed)?;
+    let other = tempfile::tempdir_in(::oracle::require_other_file_system(managed.root())?)?;
     let urls = managed.urls();
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let writers = Writers::start(&urls, 3)?;
     writers.acknowledged_more(50).await?;
     let root = managed.root();
     let (first, log) = (root.join("new/deep/n1"), root.join("logs/n2"));
-    let last = other.as_ref().map_or_else(|| root.join("new/n3"), |it| it.path().join("n3"));
+    let last = other.path().join("n3");
     let paths = [
         ("n1", data_dir(&first)),
         ("n2", format!("wal-dir = \"{}\"", log.display())),
@@ -75,10 +67,8 @@ async fn all_move(kind: Kind) -> Result<()> {
     ensure!(first.join("member/wal").exists() && !before.join("n1").exists());
     ensure!(log.exists() && !before.join("n2/member/wal").exists());
     ensure!(last.join("member/wal").exists() && !before.join("n3").exists());
-    if other.is_some() {
-        let list = managed.ended(&["archives", "list"], 0)?;
-        ensure!(list.contains("-moved-"), "R4: {list}");
-    }
+    let list = managed.ended(&["archives", "list"], 0)?;
+    ensure!(list.contains("-moved-"), "R4: {list}");
     documents::ensure_empty_plan(&managed)?;
     edit(&managed, kind, &[("n3", data_dir(&last))])?;
     let output = managed.run(&["apply", "cluster.toml"])?;

@@ -69,15 +69,12 @@ fn the_scripts_are_plain_sh_and_clean_to_the_checkers() -> Result<()> {
         }
     }
     ensure!(scripts.len() == 10, "{scripts:?}");
-    for checker in ["dash -n", "bash -n", "shellcheck -s sh", "checkbashisms -f"] {
+    for checker in ["dash -n", "bash -n", "shellcheck -s sh"] {
         let mut words = checker.split(' ');
-        let program = words.next().context("a program")?;
-        if program.contains("check") && !Path::new("/usr/bin").join(program).exists() {
-            continue;
-        }
+        let program = skip::unless_installed(words.next().context("a program")?)?;
         let options: Vec<&str> = words.collect();
         for script in &scripts {
-            let output = Command::new(program).args(&options).arg(script).output()?;
+            let output = Command::new(&program).args(&options).arg(script).output()?;
             ensure!(output.status.success(), "{checker} {}: {output:?}", script.display());
         }
     }

@@ -12,6 +12,8 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
+use crate::harness::skip;
+
 /// The output of `etcd-pages`, in a temporary directory.
 struct Pages {
     dir: tempfile::TempDir,
@@ -156,26 +158,24 @@ fn bash_completes_commands_options_and_values() -> Result<()> {
     Ok(())
 }
 
-/// Also checks the syntax of the zsh and fish scripts, if those shells are installed.
 #[test]
-fn every_completion_script_lists_every_command() -> Result<()> {
+fn every_completion_script_lists_every_command_and_is_valid() -> Result<()> {
     let pages = Pages::write()?;
     let help = output_of(Path::new(env!("CARGO_BIN_EXE_etcd-manager")), &["--help"])?;
-    for (shell, program, file) in [
-        ("bash", "/bin/bash", "bash/etcd-manager"),
-        ("zsh", "/usr/bin/zsh", "zsh/_etcd-manager"),
-        ("fish", "/usr/bin/fish", "fish/etcd-manager.fish"),
+    for (shell, file) in [
+        ("bash", "bash/etcd-manager"),
+        ("zsh", "zsh/_etcd-manager"),
+        ("fish", "fish/etcd-manager.fish"),
     ] {
         let script = pages.read(file)?;
         for command in commands(&help) {
             ensure!(script.contains(&command), "{file} lacks {command}");
         }
-        if Path::new(program).exists() {
-            for name in [file.to_owned(), file.replace("manager", "node")] {
-                let path = pages.path(&name);
-                output_of(Path::new(program), &["-n", path.to_str().context("a path")?])
-                    .with_context(|| format!("{shell} cannot read {name}"))?;
-            }
+        let program = skip::unless_installed(shell)?;
+        for name in [file.to_owned(), file.replace("manager", "node")] {
+            let path = pages.path(&name);
+            output_of(&program, &["-n", path.to_str().context("a path")?])
+                .with_context(|| format!("{shell} cannot read {name}"))?;
         }
     }
     Ok(())

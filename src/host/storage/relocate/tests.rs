@@ -93,14 +93,11 @@ fn an_interrupted_copy_is_completed() {
     host.is_moved();
 }
 
-/// Passes trivially unless the machine has a second file system.
 #[test]
 fn a_move_across_file_systems_copies_and_archives_the_source() {
     let host = Host::new();
-    let shared = tempfile::tempdir_in("/dev/shm").unwrap();
-    if disk::is_one_file_system(host.0.path(), shared.path()).unwrap() {
-        return;
-    }
+    let other = oracle::require_other_file_system(host.0.path()).unwrap();
+    let shared = tempfile::tempdir_in(other).unwrap();
     let to = DataPaths { data_dir: shared.path().join("n1"), wal_dir: None };
     let relocation = Relocation { from: host.paths("old/n1", None), to };
     assert_eq!(check_move(&RealDisk, &relocation), Fact::Known(MoveTarget::Free));

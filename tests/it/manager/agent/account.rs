@@ -37,7 +37,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
         let output = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
         assert_eq!(output.code, 1, "{output:?}");
         ensure!(output.err.contains(phrases::health::CANNOT_START), "this needs root: {output:?}");
-        return Ok(());
+        return skip::unless_root();
     }
     let nobody = nix::unistd::User::from_name("nobody")?
         .context("user `nobody` does not exist")?
