@@ -4,10 +4,10 @@
 Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT SCENARIO...
 
 PROGRAMS holds the release's etcd-manager and etcd-node, and ETCD holds stock etcd 3.4 and its
-etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock, store and
-production; single-host and v2-backups must follow backups. Each adds its own files to OUTPUT, and
-fails if they exist. Everything runs in private namespaces under /srv, so the files contain no local
-paths or names, and no process outlives the script.
+etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock, store,
+tokens, endpoints, eject and production; single-host, v2-backups and endpoints must follow backups.
+Each adds its own files to OUTPUT, and fails if they exist. Everything runs in private namespaces
+under /srv, so the files contain no local paths or names, and no process outlives the script.
 """
 
 import json
@@ -28,6 +28,8 @@ from typing import Any
 
 ROOT = Path("/srv")
 MANAGER = "/srv/bin/etcd-manager"
+# A PKI directory's .gitignore would keep its files out of the repository.
+NOT_RECORDED = shutil.ignore_patterns("*.lock", ".gitignore")
 
 
 def run(*command: str, expect: Iterable[int] = (0,), stdin: str = "") -> str:
@@ -249,6 +251,57 @@ def record_store(output: Path) -> None:
     node.wait()
     save_with_log(Path("data/member"), output / "store/member")
     (output / "store/hashkv.json").write_text(hashes)
+
+
+def record_tokens(output: Path) -> None:
+    """Records the file in which a stopped member keeps a login, and the client's token."""
+    enter("tokens")
+    node = spawn("/srv/bin/etcd-node", "--name=n1", "--data-dir=data")
+    wait_for("the node serves", lambda: etcdctl("put", "key", "value"))
+    etcdctl("user", "add", "root:root-password")
+    etcdctl("auth", "enable")
+    url = "http://127.0.0.1:2379/v3/auth/authenticate"
+    login = json.dumps({"name": "root", "password": "root-password"}).encode()
+    with urllib.request.urlopen(url, login, timeout=30) as response:
+        token = json.load(response)["token"]
+    node.terminate()
+    node.wait()
+    (output / "tokens").mkdir()
+    shutil.copy("data/member/kv/tokens", output / "tokens")
+    (output / "tokens/root.token").write_text(token)
+
+
+def record_endpoints(output: Path) -> None:
+    """Backs up stock etcd by its endpoint: at revision 2, and encrypted at revision 3."""
+    enter("endpoints")
+    etcd = spawn("/srv/bin/etcd", "--name=n1", "--data-dir=data")
+    wait_for("etcd serves", lambda: etcdctl("get", "key", "--write-out=json"))
+    Path(shutil.copy(output / "backups/backup.key", ".")).chmod(0o600)
+    create = (MANAGER, "backup", "create", "--endpoints=http://127.0.0.1:2379")
+    for key, options in (("first", ()), ("second", ("--key-file=backup.key",))):
+        etcdctl("put", key, "value")
+        run(*create, "--to=backups", "--state-dir=state", *options)
+    etcd.terminate()
+    etcd.wait()
+    shutil.copytree("backups", output / "backups/endpoints")
+    shutil.copytree("state", output / "backups/endpoints-state")
+
+
+def record_eject(output: Path) -> None:
+    """Releases a member of stock etcd to a plain unit, which is installed but never started."""
+    directory = enter("eject")
+    single_host_spec("shop", '[defaults]\nbinary = "/srv/bin/etcd"\n')
+    run(MANAGER, "apply")
+    pid = status()["members"][0]["pid"]
+    run(MANAGER, "eject", "--write=units")
+    run(MANAGER, "pause")
+    units = Path("/etc/systemd/system")
+    units.mkdir(exist_ok=True)
+    shutil.copy("units/127.0.0.1/etcd-shop-n1.service", units)
+    wait_for("the cluster is released", lambda: run(MANAGER, "eject", "--release"))
+    run(MANAGER, "stop", "--agent")
+    os.kill(pid, signal.SIGKILL)
+    save_with_log(directory / "data/agent/control", output / "control/ejected")
 
 
 def record_single_host(output: Path) -> None:
@@ -532,12 +585,28 @@ def on_host(host: int, *command: str) -> tuple[str, ...]:
     return ("ip", "netns", "exec", f"h{host}", "sh", "-c", f'{mounts}exec "$@"', "sh", *command)
 
 
+def hang_node() -> None:
+    """Applies the keys of entry version 18, and freezes a node until its agent restarts it."""
+    spec = Path("cluster.toml")
+    timers = 'restart-hung-after = "5s"\nstop-timeout = "5s"'
+    text = re.sub("(?m)^restart-hung-after.*", timers, spec.read_text())
+    text = text.replace("[tls]\n", '[tls]\nextra-names = ["etcd.example.com"]\n')
+    text += '[apply]\nprotect = true\n[[role]]\nname = "team@example.com"\nread = ["/team/"]\n'
+    spec.write_text(text)
+    run(MANAGER, "apply")
+    wait_for("the cluster has converged", lambda: status()["converged"])
+    pid = status()["members"][1]["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    wait_for("the hung node is stopped", lambda: not Path(f"/proc/{pid}").exists())
+    wait_for("the node serves again", lambda: status()["quorum"]["healthy"] == 3)
+
+
 def operate(control: Path, target: Path) -> None:
     """Adds and revokes users, restores, defragments, drains a host and removes it."""
     run(MANAGER, "user", "add", "app", "--prefix", "/app/")
     for name, kind in (("viewer", "reader"), ("former", "operator")):
         run(MANAGER, "pki", "issue", name, "--for", kind)
-    shutil.copytree("pki/people/former", target / "revoked-operator")
+    shutil.copytree("pki/people/former", target / "revoked-operator", ignore=NOT_RECORDED)
     run(MANAGER, "pki", "revoke", "former", "--yes")
     files = (("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem"))
     viewer = (f"--{option}=pki/people/viewer/{file}" for option, file in files)
@@ -550,6 +619,7 @@ def operate(control: Path, target: Path) -> None:
     spec = Path("cluster.toml")
     spec.write_text(spec.read_text().replace('name = "n1"\n', 'name = "n1"\nleader = "prefer"\n'))
     run(MANAGER, "apply")
+    hang_node()
     run(MANAGER, "drain", address(17), "--reason", "new disk")
     # The audit logs are copied before the padding makes them large.
     for host in (15, 16, 17):
@@ -585,8 +655,7 @@ def record_production(output: Path) -> None:
     off_host.mkdir()
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(off_host))
     run(MANAGER, "init", "prod", *map(address, hosts), "--auth", "--backup-to", str(off_host))
-    without_locks = shutil.ignore_patterns("*.lock")
-    shutil.copytree("pki", target / "pki-after-init", ignore=without_locks)
+    shutil.copytree("pki", target / "pki-after-init", ignore=NOT_RECORDED)
     shutil.copy("cluster.toml", target)
     for host in hosts:
         token = f"pki/tokens/{address(host)}.token"
@@ -599,12 +668,12 @@ def record_production(output: Path) -> None:
     for host in hosts:
         run(*on_host(host, MANAGER, "agent", "--stop", "--config", "/etc/etcd-manager/agent.toml"))
     save_with_log(control, output / "control/production")
-    shutil.copytree("pki", target / "pki", ignore=without_locks)
-    shutil.copytree("h15/etc/etcd-manager", target / "host", ignore=without_locks)
+    shutil.copytree("pki", target / "pki", ignore=NOT_RECORDED)
+    shutil.copytree("h15/etc/etcd-manager", target / "host", ignore=NOT_RECORDED)
     shutil.copy(ROOT / ".config/etcd-manager/contexts.toml", target)
     shutil.copy("offline.key", target)
     kit = next(off_host.glob("*/rebuild.json.age"))
-    (target / "off-host" / kit.parent.name).mkdir(parents=True)
+    shutil.copytree(kit.parent / "kits", target / "off-host" / kit.parent.name / "kits")
     shutil.copy(kit, target / "off-host" / kit.parent.name)
 
 
@@ -616,6 +685,9 @@ SCENARIOS = {
     "v2-backups": record_v2_backups,
     "stock": record_stock,
     "store": record_store,
+    "tokens": record_tokens,
+    "endpoints": record_endpoints,
+    "eject": record_eject,
     "production": record_production,
 }
 

@@ -7,7 +7,9 @@ mod a4f8a3e;
 mod e3bad29;
 mod golden;
 mod production;
+mod stable;
 mod v5c026af;
+mod v70d7c81;
 
 use std::{
     collections::BTreeSet,

@@ -29,7 +29,7 @@ use crate::{
     round_trip,
 };
 
-const RELEASES: [Golden; 2] = [Golden("5c026af"), Golden("a4f8a3e")];
+const RELEASES: [Golden; 3] = [Golden("5c026af"), Golden("a4f8a3e"), Golden("70d7c81")];
 const HOSTS: [&str; 3] = ["10.0.34.15", "10.0.34.16", "10.0.34.17"];
 const HOST_DIR: &str = "production/host/pki/hosts/10.0.34.15";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -203,7 +203,7 @@ fn a_token_enrols_its_host_once() {
 
 #[test]
 fn the_files_of_init_and_join_are_read_completely() {
-    for (golden, version) in RELEASES.into_iter().zip([14, 16]) {
+    for (golden, version) in RELEASES.into_iter().zip([14, 16, 18]) {
         let file = golden.path("production/contexts.toml");
         let contexts = context::read(&file).unwrap();
         assert_eq!(toml::to_string(&contexts).unwrap(), fs::read_to_string(file).unwrap());
