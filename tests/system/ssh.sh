@@ -4,9 +4,9 @@
 #
 # Usage, as root: ssh.sh SCENARIO PROGRAMS ETCD [COMMANDS]
 #
-# SCENARIO is tutorial, faults, hardened, unpacked, jump, adopt or downgrade. PROGRAMS is the directory of our three programs, and ETCD
-# that of a stock etcd and etcdctl. COMMANDS is the tutorial's script, or for `downgrade` a released etcd-manager. The containers are
-# removed on exit.
+# SCENARIO is tutorial, faults, hardened, unpacked, jump, adopt, roll_back or downgrade. PROGRAMS is the directory of our three
+# programs, and ETCD that of a stock etcd and etcdctl. COMMANDS is the tutorial's script, or for the last two scenarios a released
+# etcd-manager. The containers are removed on exit.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") commands=${4:-}
 . "$(dirname "$0")/containers.sh"
@@ -346,25 +346,28 @@ END
     uninstalled 3 4
 }
 
-downgrade() {
-    local before back=(apply --ssh root --programs old --replace-programs)
+roll_back() {
     start 1
     mkdir "$home/old"; cp "$(dirname "$commands")"/etcd-{manager,node} "$home/old"
-    expect 0 init prod 10.0.0.1 --auth
-    sed -i '/^restart-hung-after/d; /^compact-percent/d' "$home/cluster.toml"
-    cp "$home/cluster.toml" "$work/plain.toml"
+    # This build's `init` may write keys that the release does not know.
+    on 9 old/etcd-manager init prod 10.0.0.1 --auth >"$work/output" 2>&1 || failed "the release's init"
     expect 0 apply --ssh root
-    expect 0 "${back[@]}"
+    expect 0 apply --ssh root --programs old --replace-programs
     cmp "$commands" "$work/1/root/usr/local/bin/etcd-manager" || failed "no downgrade"
     expect 0 apply --ssh root --replace-programs
+}
 
+downgrade() {
+    local before
+    roll_back
+    cp "$home/cluster.toml" "$work/plain.toml"
     printf '[apply]\nprotect = true\n' >>"$home/cluster.toml"
     expect 0 plan; mentions irreversible
     expect 0 apply
     cp "$work/plain.toml" "$home/cluster.toml"
     expect 0 apply --revert --yes
     before=$(pids 1)
-    expect 5 "${back[@]}"; mentions earlier-builds.md
+    expect 5 apply --ssh root --programs old --replace-programs; mentions earlier-builds.md
     [ "$(pids 1)" = "$before" ] && cmp "$bin/etcd-manager" "$work/1/root/usr/local/bin/etcd-manager" || failed "the host was changed"
 }
 

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Tests an upgrade from a package that owned the files named `etcd`, as those up to 5c026af did.
+# Tests an upgrade from a released package. Those up to 5c026af owned the files named `etcd`.
 #
 # Usage, as root: upgrade.sh ROOT OLD NEW
 #

@@ -16,19 +16,23 @@ pub(crate) enum Release {
     /// Commit 5c026af: control entries up to version 14, backup format 3, TLS, tokens and contexts.
     Third,
     /// Commit a4f8a3e: control entries up to version 17, store format 2, rebuild kits and audit logs.
+    Fourth,
+    /// Commit 70d7c81: control entries up to version 18, numbered rebuild kits, saved tokens and
+    /// backups by endpoints.
     /// A test that needs a release to lack a feature must not use this name, which moves on.
     Latest,
 }
 
 impl Release {
-    const ALL: [Self; 4] = [Self::Oldest, Self::Second, Self::Third, Self::Latest];
+    const ALL: [Self; 5] = [Self::Oldest, Self::Second, Self::Third, Self::Fourth, Self::Latest];
 
     pub(crate) const fn commit(self) -> &'static str {
         match self {
             Self::Oldest => "23db566",
             Self::Second => "e3bad29",
             Self::Third => "5c026af",
-            Self::Latest => "a4f8a3e",
+            Self::Fourth => "a4f8a3e",
+            Self::Latest => "70d7c81",
         }
     }
 
@@ -53,6 +57,11 @@ impl Release {
     pub(crate) fn or_since_in_soak(self, oldest: Self) -> impl Iterator<Item = Self> {
         let is_desired = move |it: &Self| *it == self || (soak::is_soak() && *it >= oldest);
         Self::ALL.into_iter().filter(is_desired)
+    }
+
+    /// The latest release in the suite. In a soak, every release from 1.0.0 on.
+    pub(crate) fn stable() -> impl Iterator<Item = Self> {
+        Self::Latest.or_since_in_soak(Self::Fourth)
     }
 
     /// Runs a scenario against this release in the suite, and against every release in a soak.

@@ -25,7 +25,6 @@ use crate::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
-const WITH_BACKUPS: [Release; 3] = [Release::Second, Release::Third, Release::Latest];
 const KEY: [&str; 2] = ["--key-file", "backup.key"];
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata");
 
@@ -38,6 +37,10 @@ const GOLDEN_STATES: [(i64, &str); 6] = [
     (10, "config/colour=green orders/2=paid orders/3=open sessions/ann=here sessions/bob=here"),
     (11, "config/colour=blue orders/2=paid orders/3=open sessions/ann=here sessions/bob=here"),
 ];
+
+fn with_backups() -> impl Iterator<Item = Release> {
+    Release::stable().chain([Release::Second, Release::Third])
+}
 
 /// Returns the live keys of a snapshot file as `key=value` words.
 fn keys_in(snapshot: &Path) -> Result<String> {
@@ -131,22 +134,21 @@ fn restore_golden(release: Release, directory: &str, key_options: &[&str]) -> Re
 
 #[test]
 fn the_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    WITH_BACKUPS
-        .into_iter()
+    with_backups()
         .try_for_each(|release| restore_golden(release, "plain", &[]).context(release.commit()))
 }
 
 #[test]
 fn the_encrypted_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    WITH_BACKUPS.into_iter().try_for_each(|release| {
+    with_backups().try_for_each(|release| {
         restore_golden(release, "encrypted", &KEY).context(release.commit())
     })
 }
 
 #[test]
 fn golden_backups_restore_their_v2_keys() -> Result<()> {
-    [Release::Third, Release::Latest]
-        .into_iter()
+    Release::stable()
+        .chain([Release::Third])
         .try_for_each(|release| restore_v2_keys(release).context(release.commit()))
 }
 

@@ -1,4 +1,4 @@
-//! No command, option, JSON field or metric of the latest release has gone.
+//! No command, option, JSON field or metric of a stable release has gone.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -139,8 +139,10 @@ fn every_released_command_and_option_is_still_accepted() -> Result<()> {
     for (name, current, least) in
         [("etcd-manager", oracle::manager(), 500), ("etcd-node", oracle::server(Kind::Ours)?, 50)]
     {
-        let count = compare_help(&Release::Latest.program(name)?, &current, &[])?;
-        ensure!(count > least, "only {count} options of {name} were compared");
+        for release in Release::stable() {
+            let count = compare_help(&release.program(name)?, &current, &[])?;
+            ensure!(count > least, "only {count} options of {name} were compared");
+        }
     }
     Ok(())
 }

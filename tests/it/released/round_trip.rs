@@ -1,4 +1,4 @@
-//! A production cluster of a4f8a3e is upgraded under load, operated, and returned to a4f8a3e.
+//! A production cluster of a release is upgraded under load, operated, and returned to that release.
 //!
 //! The test uses no newer feature, so the release must read everything that this build stores
 //! (docs/reference/stability.md). A failure on the way back is a bug in this build.
@@ -27,8 +27,6 @@ use crate::{
     node::lease,
 };
 
-const RELEASE: Release = Release::Latest;
-const RELEASED: Build = Build::Released(RELEASE);
 const SOON: Duration = Duration::from_secs(120);
 const LONG_LEASE: i64 = 1;
 const RENEWED_LEASE: i64 = 2;
@@ -89,8 +87,8 @@ fn record(hosts: &Hosts, name: &str, sizes: &'static [usize]) -> Result<Point> {
     Ok(Point { revision, digest: digest(hosts, 15)? })
 }
 
-fn released_cluster(server: Kind, off_host: &str) -> Result<Hosts> {
-    let profile = Profile { build: RELEASED, ..Profile::of(server) };
+fn released_cluster(released: Build, server: Kind, off_host: &str) -> Result<Hosts> {
+    let profile = Profile { build: released, ..Profile::of(server) };
     let hosts = Hosts::initialized_with(profile, &["--backup-to", off_host])?;
     hosts.form()?;
     for holder in
@@ -139,12 +137,12 @@ fn identities(hosts: &Hosts) -> Result<Value> {
 }
 
 /// Replaces one agent. Its node must keep running, and both command lines must work with it.
-fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
+fn exchange(hosts: &mut Hosts, number: u8, build: Build, released: Build) -> Result<()> {
     note(&format!("host {number} moves to {build:?}"));
     let node = hosts.node_pid(number)?;
     hosts.exchange(number, build)?;
     hosts.leader()?;
-    for command_line in [RELEASED, Build::This] {
+    for command_line in [released, Build::This] {
         let status = wait::until_blocking(SOON, "the agent reports a healthy cluster", || {
             let output = hosts.run_of(
                 command_line,
@@ -163,12 +161,12 @@ fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
 
 /// Moves the workstation, each agent and then the nodes to a build. Returns a state that agents of
 /// both builds recorded.
-fn move_to(hosts: &mut Hosts, build: Build, server: Kind) -> Result<Point> {
+fn move_cluster(hosts: &mut Hosts, build: Build, released: Build, server: Kind) -> Result<Point> {
     let before = identities(hosts)?;
     hosts.install_on_workstation(build)?;
     let mut points = Vec::new();
     for number in hosts.numbers.clone() {
-        exchange(hosts, number, build)?;
+        exchange(hosts, number, build, released)?;
         points.push(record(hosts, &format!("{build:?}-{number}"), &[3000])?);
     }
     hosts.apply()?;
@@ -254,11 +252,11 @@ fn operate(hosts: &Hosts, round: u32) -> Result<()> {
 }
 
 /// The release rehearses a rebuild, before its own agents can replace the backup and the kit.
-fn released_drill(hosts: &Hosts, off_host: &str) -> Result<()> {
+fn released_drill(hosts: &Hosts, released: Build, off_host: &str) -> Result<()> {
     let revision = hosts.status_of(15)?["spec_revision"].take();
     let drill = ["backup", "verify", "--from", off_host, "--key-file=offline.key", "--output=json"];
     wait::until_blocking(SOON, "the release reads the current rebuild kit", || {
-        let output = hosts.run_of(RELEASED, &drill)?;
+        let output = hosts.run_of(released, &drill)?;
         let report: Value = serde_json::from_str(&output.out).context(output.err)?;
         ensure!(
             report["passed"] == true && report["kit"]["spec_revision"] == revision,
@@ -267,7 +265,7 @@ fn released_drill(hosts: &Hosts, off_host: &str) -> Result<()> {
         Ok(())
     })?;
     let listed =
-        hosts.run_of(RELEASED, &["backup", "list", "--from", off_host, "--output=json"])?;
+        hosts.run_of(released, &["backup", "list", "--from", off_host, "--output=json"])?;
     let backups: Vec<Value> = serde_json::from_str(&listed.out).context(listed.err)?;
     ensure!(backups.iter().all(|it| it["damage"].is_null()), "{backups:#?}");
     Ok(())
@@ -290,26 +288,27 @@ fn restore(hosts: &Hosts, point: &Point) -> Result<()> {
     check_keys(hosts, point)
 }
 
-fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
-    assert_eq!(RELEASE.commit(), "a4f8a3e", "the manual promises a return to this release");
+fn upgrade_and_return(release: Release, server: Kind, off_host: &Path) -> Result<()> {
+    let released = Build::Released(release);
+    let move_to = |hosts: &mut Hosts, build| move_cluster(hosts, build, released, server);
     let off_host = &off_host.display().to_string();
-    let mut hosts = released_cluster(server, off_host)?;
+    let mut hosts = released_cluster(released, server, off_host)?;
     let check_clients = start_clients(&hosts);
     let original = record(&hosts, "original", &[400, 3000, 70_000, 1_000_000])?;
     let moment = humantime::format_rfc3339_millis(SystemClock.wall());
     let interface = fields_and_metrics(&hosts, original.revision)?;
 
-    let mixed = move_to(&mut hosts, Build::This, server)?;
+    let mixed = move_to(&mut hosts, Build::This)?;
     wait::until_blocking(SOON, "every field and metric of the release is reported", || {
         let gone = &interface - &fields_and_metrics(&hosts, original.revision)?;
         ensure!(gone.is_empty(), "{gone:#?}");
         Ok(())
     })?;
-    move_to(&mut hosts, RELEASED, server)?;
+    move_to(&mut hosts, released)?;
     check_clients()?;
 
     // The second upgrade lasts longer, so that this build stores more kinds of data.
-    move_to(&mut hosts, Build::This, server)?;
+    move_to(&mut hosts, Build::This)?;
     let complete = record(&hosts, "complete", &[400])?;
     hosts.etcdctl(&["del", "--prefix", "/original/"])?;
     run(&hosts, &format!("restore --prefix /original/ --at {moment} --confirm many"))?;
@@ -319,10 +318,10 @@ fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
     force_control_snapshots(&hosts)?;
     operate(&hosts, 1)?;
     let upgraded = record(&hosts, "upgraded", &[400, 3000, 600_000])?;
-    released_drill(&hosts, off_host)?;
+    released_drill(&hosts, released, off_host)?;
     let audited = audit_records(&hosts)?;
 
-    move_to(&mut hosts, RELEASED, server)?;
+    move_to(&mut hosts, released)?;
     let read = audit_records(&hosts)?;
     let unread = audited.iter().find(|it| !read.contains(it));
     ensure!(
@@ -336,10 +335,20 @@ fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
 
 #[test]
 fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_a4f8a3e() -> Result<()> {
-    upgrade_and_return(Kind::Ours, tempfile::tempdir()?.path())
+    upgrade_and_return(Release::Fourth, Kind::Ours, tempfile::tempdir()?.path())
 }
 
 #[test]
 fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_a4f8a3e() -> Result<()> {
-    upgrade_and_return(Kind::Real36, tempfile::tempdir()?.path())
+    upgrade_and_return(Release::Fourth, Kind::Real36, tempfile::tempdir()?.path())
+}
+
+#[test]
+fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_the_latest_release() -> Result<()> {
+    upgrade_and_return(Release::Latest, Kind::Ours, tempfile::tempdir()?.path())
+}
+
+#[test]
+fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_the_latest_release() -> Result<()> {
+    upgrade_and_return(Release::Latest, Kind::Real36, tempfile::tempdir()?.path())
 }

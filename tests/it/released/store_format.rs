@@ -21,7 +21,7 @@ use crate::{
     node::restore,
 };
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/a4f8a3e/store");
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata");
 
 async fn fill(node: &Node) -> Result<()> {
     let mut api = node.api()?;
@@ -73,9 +73,17 @@ async fn released_member() -> Result<Cluster> {
 
 #[tokio::test]
 async fn the_golden_store_of_format_2_keeps_its_values_and_its_hash() -> Result<()> {
+    for release in Release::stable() {
+        let golden = Path::new(GOLDEN).join(release.commit()).join("store");
+        check_golden_store(&golden).await.map_err(|error| error.context(release.commit()))?;
+    }
+    Ok(())
+}
+
+async fn check_golden_store(golden: &Path) -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
     let member = cluster.nodes[0].data_dir().join("member");
-    copy_dir(&Path::new(GOLDEN).join("member"), &member)?;
+    copy_dir(&golden.join("member"), &member)?;
     assert_eq!(format_of(&RealDisk, &member.join("kv/state.redb")), Some(Format::V2));
     cluster.nodes[0].start()?;
     cluster.ready().await?;
@@ -86,8 +94,7 @@ async fn the_golden_store_of_format_2_keeps_its_values_and_its_hash() -> Result<
         ensure_safety_eq!(found, expected, "{key}");
     }
     // The hash also covers the deleted value.
-    let recorded: Value =
-        serde_json::from_slice(&fs::read(Path::new(GOLDEN).join("hashkv.json"))?)?;
+    let recorded: Value = serde_json::from_slice(&fs::read(golden.join("hashkv.json"))?)?;
     ensure_safety_eq!(api.hash_kv(0).await?.0, recorded[0]["HashKV"]["hash"]);
     ensure!(!member.join("kv/state.redb.damaged-1").exists(), "the store was rebuilt from the log");
     Ok(())

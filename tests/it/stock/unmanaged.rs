@@ -13,6 +13,7 @@ use crate::harness::{
     http,
     oracle::{self, Kind},
     phrases,
+    release::Release,
     safety::{ensure_safety, ensure_safety_eq},
     skip,
     store_servers::SeaweedFs,
@@ -348,5 +349,37 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
         ensure_safety_eq!(shell.run(0, READ)?, expected);
         restore_export(&mut cluster, &shell, &format!("--from {store}"), &expected)?;
     }
+    Ok(())
+}
+
+/// A timer's state directory and backups outlive an upgrade and its rollback.
+#[tokio::test]
+async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build() -> Result<()> {
+    let released = Release::Latest.program("etcd-manager")?;
+    let cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let mut shell = Shell::new(&cluster)?;
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/70d7c81/backups");
+    shell.variables.insert("GOLDEN", golden.to_owned());
+    shell.variables.insert("RELEASED", released.display().to_string());
+    shell.run(0, r#"cp -r "$GOLDEN"/{endpoints*,backup.key} .; chmod 600 backup.key"#)?;
+    let checksums = || shell.run(0, "cksum endpoints/*/*-e1-*");
+    let before = checksums()?;
+
+    let from = "--from endpoints --key-file backup.key";
+    shell.run(0, &format!("etcd-manager restore --endpoints $URL --prefix second {from} --yes"))?;
+    ensure_safety_eq!(shell.run(0, "etcdctl get '' --prefix")?, "second\nvalue\n");
+
+    let create = "backup create --endpoints $URL --to endpoints --state-dir endpoints-state \
+        --key-file backup.key --keep-last 1";
+    // The golden backups are of another cluster, which only their writer would notice.
+    let mut last = shell.json(1, &format!("etcd-manager {create}"))?;
+    ensure!(last["starts_epoch"] == true, "{last}");
+    shell.run(0, &format!(r#""$RELEASED" backup verify {from}"#))?;
+    for program in [r#""$RELEASED""#, "etcd-manager"] {
+        let next = shell.json(0, &format!("{program} {create}"))?;
+        ensure!(next["pruned"] == json!([last["id"]]), "{program}: {next}");
+        last = next;
+    }
+    ensure_safety_eq!(checksums()?, before);
     Ok(())
 }

@@ -130,7 +130,7 @@ async fn is_recorded(kind: Kind, count: usize, padding: usize) -> Result<(Manage
 async fn a_huge_deletion_is_recorded_restored_and_read_by_the_latest_release() -> Result<()> {
     let (managed, mut api, last) = is_recorded(Kind::Ours, 3500, 10 << 10).await?;
     let (keys, revision) = (had(&mut api, last).await?, last.to_string());
-    for release in [Release::Second, Release::Latest] {
+    for release in Release::stable().chain([Release::Second]) {
         let file = format!("{}.db", release.commit());
         let export = ["backup", "export", &file, "--from", "two", "--revision", &revision];
         let said = managed.run_program(&release.program("etcd-manager")?, &export, &[])?;

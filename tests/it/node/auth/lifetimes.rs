@@ -11,6 +11,7 @@ use crate::harness::{
     cluster::{Cluster, Node, READY},
     ctl,
     oracle::{Kind, Version},
+    release::Release,
     safety, wait,
 };
 
@@ -108,6 +109,26 @@ async fn a_clean_restart_keeps_only_the_valid_tokens() -> Result<()> {
         let refused = safety::refused("an invalidated token", read(&mut session, "old").await)?;
         assert_eq!(refused.code(), Code::Unauthenticated);
         cluster.nodes[2].stop()?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_token_of_the_latest_release_survives_an_upgrade_and_its_rollback() -> Result<()> {
+    let mut cluster = Cluster::prepare(&[Kind::Ours], &[CHEAP])?;
+    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].start()?;
+    cluster.ready().await?;
+    let node = &mut cluster.nodes[0];
+    let mut session = Session::open(node)?;
+    prepare(&mut session).await?;
+    for release in [None, Some(Release::Latest)] {
+        node.stop()?;
+        node.release = release;
+        node.start()?;
+        let ready = || Session::of(node, "root", "root");
+        session.api = wait::until(READY, "the member serves", ready).await?.api;
+        read(&mut session, "ann").await.with_context(|| format!("{release:?}"))?;
     }
     Ok(())
 }

@@ -84,9 +84,9 @@ async fn members_agree_on_a_nested_put_under_nospace() -> Result<()> {
         (Kind::Real35, None, false),
         (Kind::Real34, None, true),
         (Kind::Ours, Some(Release::Third), true),
-        (Kind::Ours, Some(Release::Latest), false),
     ];
-    for (other, release, is_applied) in others {
+    let stable = Release::stable().map(|release| (Kind::Ours, Some(release), false));
+    for (other, release, is_applied) in others.into_iter().chain(stable) {
         // With this interval, the restart below replays the entry.
         let mut cluster = Cluster::prepare(&[Kind::Ours, other], &[])?;
         cluster.nodes[0].set_flag("--backend-batch-interval", "10m");

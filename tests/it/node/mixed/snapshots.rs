@@ -93,7 +93,7 @@ async fn etcd_node_installs_a_snapshot_from_3_4() -> Result<()> {
 /// released build can open if it could open the one before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn soak_followers_catch_up_at_every_step_of_an_upgrade_and_its_rollback() -> Result<()> {
-    for release in [Release::Third, Release::Latest] {
+    for release in Release::Latest.or_since_in_soak(Release::Third) {
         followers_catch_up_with(release).await.context(release.commit())?;
     }
     Ok(())
