@@ -205,7 +205,7 @@ fn files(dir: &str, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![root().join(dir)];
     while let Some(dir) = open.pop() {
-        let items = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
+        let items = fs::read_dir(&dir).map_err(|error| (&dir, error)).expect("read a directory");
         for item in items {
             let path = item.expect("read a directory entry").path();
             if path.is_dir() {

@@ -106,13 +106,15 @@ fn the_state_of_stock_etcd_has_its_repair_and_recovery() {
 
 #[test]
 fn the_log_and_the_revocation_list_name_the_revoked_operator_and_the_removed_host() {
-    for golden in RELEASES {
+    // `extra-names` replaced the issuer of each host of 70d7c81.
+    for (golden, replaced) in RELEASES.into_iter().zip([0, 0, HOSTS.len()]) {
         let serial = |file: &str| base::hex(&certificate(golden, file).serial);
-        let revoked =
+        let files =
             ["production/revoked-operator/client.pem", "production/removed-host/issuer.pem"];
-        let revoked = BTreeSet::from(revoked.map(serial));
         let trust = golden.state_of("production").trust;
-        assert_eq!(trust.revoked, revoked);
+        let revoked = trust.revoked;
+        assert!(revoked.is_superset(&files.map(serial).into()), "{revoked:?}");
+        assert_eq!(revoked.len(), files.len() + replaced);
         assert_eq!(BTreeSet::from_iter(issuer::revoked_serials(&golden.path(HOST_DIR))), revoked);
         for host in &HOSTS[..2] {
             let recorded = serial(&format!("production/pki/issuers/{host}.pem"));

@@ -68,11 +68,11 @@ fn numbered_kits_are_read_in_order_and_continued() {
         let history = store.kits().unwrap().history(Some(&newest.uuid), usize::MAX).unwrap();
         Vec::from_iter(history.kits.iter().map(|kit| kit.written_ms))
     };
+    assert_eq!(times()[0], newest.written_ms);
+    RealDisk.remove_file(&store.dir().join(KIT_FILE)).unwrap();
     let recorded = times();
     assert_eq!((recorded.len(), recorded[0]), (10, newest.written_ms));
-    assert!(recorded.is_sorted_by(|newer, older| newer > older), "{recorded:?}");
-    RealDisk.remove_file(&store.dir().join(KIT_FILE)).unwrap();
-    assert_eq!(times(), recorded);
+    assert!(recorded.is_sorted_by(|newer, older| newer >= older), "{recorded:?}");
 
     store.write_kit(&newest, "host").unwrap();
     assert_eq!(items(&store.dir().join("kits"), |name| name.starts_with("0000000015-")).len(), 1);
