@@ -362,6 +362,7 @@ downgrade() {
     roll_back
     cp "$home/cluster.toml" "$work/plain.toml"
     printf '[apply]\nprotect = true\n' >>"$home/cluster.toml"
+    eventually "the upgraded agent has reported its build" on 9 etcd-manager plan
     expect 0 plan; mentions irreversible
     expect 0 apply
     cp "$work/plain.toml" "$home/cluster.toml"
