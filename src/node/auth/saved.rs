@@ -130,6 +130,19 @@ mod tests {
         assert!(file(STATE).take(Some(&before), &SystemClock).is_err() && !path.exists());
     }
 
+    /// `take` would discard this file, because it is from another boot.
+    #[test]
+    fn a_released_file_is_written_the_same_and_matches_its_token() {
+        let golden = Path::new("../../tests/compat/testdata/70d7c81/tokens");
+        let json = disk::read_checked(&RealDisk, &golden.join("tokens")).unwrap().unwrap();
+        let content: Content = serde_json::from_slice(&json).unwrap();
+        assert_eq!(serde_json::to_vec(&content).unwrap(), json);
+        let (tokens, now) = (SimpleTokens::new(TTL), SystemClock.now());
+        tokens.import(content.tokens, Duration::ZERO, now);
+        let token = std::fs::read_to_string(golden.join("root.token")).unwrap();
+        assert_eq!(tokens.holder(&token, now).as_deref(), Some("root"));
+    }
+
     #[test]
     fn idle_time_and_downtime_both_count() {
         let (before, now) = (SimpleTokens::new(TTL), SystemClock.now());
