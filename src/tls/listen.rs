@@ -58,9 +58,11 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             for address in ["127.0.0.1", "::1"] {
                 let address: IpAddr = address.parse().unwrap();
-                if std::net::UdpSocket::bind((address, 0)).is_err() {
-                    continue; // A machine without IPv6.
-                }
+                std::net::UdpSocket::bind((address, 0))
+                    .map_err(|error| {
+                        oracle::Unavailable::report(&format!("the test needs {address}: {error}"))
+                    })
+                    .unwrap();
                 let dialled = TcpStream::connect((address, port)).await.unwrap();
                 let (_, from) = accept(&listener).await.unwrap();
                 assert_eq!(from, dialled.local_addr().unwrap(), "{all}");
