@@ -23,6 +23,8 @@ pub(crate) enum Operation {
     AutoRecovery,
     AutoReplacement,
     Defragmentation,
+    /// It stops no member, so it continues during a drain.
+    EarlyCompaction,
     LeaderTransfer,
     HungRestart,
     /// Background work on the data: backups, deltas, their repair, and comparisons of members.
@@ -95,6 +97,9 @@ impl Operation {
             Self::AutoReplacement => &[Superseded, Recovery, Paused, Request, SuspendedApply],
             Self::Defragmentation => {
                 &[Superseded, NoCluster, AwaitsRestore, Recovery, Paused, Request, Drain]
+            }
+            Self::EarlyCompaction => {
+                &[Superseded, NoCluster, AwaitsRestore, Recovery, Paused, Request]
             }
             Self::LeaderTransfer | Self::HungRestart | Self::Drain => &[
                 Superseded,
@@ -181,6 +186,7 @@ mod tests {
             (Operation::AutoRecovery, "Automatic recovery"),
             (Operation::AutoReplacement, "Automatic replacement"),
             (Operation::Defragmentation, "Defragmentation"),
+            (Operation::EarlyCompaction, "Early compaction"),
             (Operation::LeaderTransfer, "Leader transfer"),
             (Operation::HungRestart, "Restart of a hung process"),
             (Operation::DataUpkeep, "Scheduled backups, deltas, comparisons"),

@@ -25,6 +25,7 @@ mod cut_off;
 mod destroy;
 mod disaster;
 mod drain;
+mod early_compaction;
 mod enrolment;
 mod hooks;
 mod hosts;

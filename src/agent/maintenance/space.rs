@@ -100,12 +100,14 @@ impl Periodic for SpaceTask {
             *self = Self::default();
             return Round::Done;
         };
-        if cluster.admit(Operation::Defragmentation).is_err() {
+        if cluster.admit(Operation::EarlyCompaction).is_err() {
             return Round::Skipped;
         }
+        let admitted = || cluster.admit(Operation::Defragmentation).map_err(|it| it.condition);
+        let before = admitted();
         let warning = self.round(cluster, &spec).await;
-        // An interruption by a request or recovery is not a problem to report.
-        if cluster.admit(Operation::Defragmentation).is_err() {
+        // An interruption by a request, drain or recovery is not a problem to report.
+        if admitted() != before {
             return Round::Skipped;
         }
         if let Some(new) =
@@ -126,6 +128,8 @@ impl SpaceTask {
         let (progress, term) = (ProgressSender::to_log(), cluster.leader_term());
         let work = Work { cluster, spec, progress: &progress, term };
         if members.iter().any(Member::is_full) {
+            // `status` names the drain as the obstacle.
+            cluster.admit(Operation::Defragmentation).ok()?;
             if self.failed.is_some_and(|(at, pause)| at.elapsed() < pause) {
                 return before();
             }
@@ -136,7 +140,9 @@ impl SpaceTask {
         let early = Box::pin(self.early.round(&work, &members)).await;
         let now = Instant::now();
         self.resting.retain(|_, rest| rest.until > now);
-        if closed_until(&spec.running.windows, cluster.host.settings.clock.wall()).is_none() {
+        if cluster.admit(Operation::Defragmentation).is_ok()
+            && closed_until(&spec.running.windows, cluster.host.settings.clock.wall()).is_none()
+        {
             self.defragment_next(&work, &members).await;
         }
         let whys = self.resting.values().filter_map(|rest| rest.why.clone()).chain(early);
@@ -149,6 +155,10 @@ impl SpaceTask {
         let next = next.map(|member| member.name.clone());
         let before = std::mem::replace(&mut self.next, next.clone());
         let Some(next) = next.filter(|next| before.as_ref() == Some(next)) else { return };
+        // Waiting here for a backup would suspend early compaction.
+        if work.spec.space.compact_percent.is_some() && work.is_backing_up().await {
+            return;
+        }
         let why = work.defragment(&next).await.err().map(|error| error.to_string());
         // A member that fails must not block the others.
         let pause = if why.is_some() { RETRY.1 } else { REST };

@@ -54,7 +54,11 @@ const RULES: &[(When, Rule)] = &[
     (When::Idle, start_stopped),
     (When::Idle, apply_for_stopped),
     (When::Idle, replace_without_data),
-    (When::Idle, |it, _| is_quota_full(it).then(|| for_full_quota(it))),
+    (When::Idle, |report, it| match &it.drain {
+        _ if !is_quota_full(report) => None,
+        Some(held) => drain::end_for_quota(report, held),
+        None => Some(for_full_quota(report)),
+    }),
     (When::Idle, move_from_lost_host),
     // An operation in progress may be waiting for the host.
     (When::Unconverged, without_host),

@@ -51,6 +51,15 @@ pub(super) fn end_now(report: &StatusReport, drain: &Drain) -> Option<Remedy> {
     undrain(report, drain, text).filter(|_| is_needed)
 }
 
+/// The next step if the quota is full, because a drain blocks defragmentation.
+pub(super) fn end_for_quota(report: &StatusReport, drain: &Drain) -> Option<Remedy> {
+    let text = format!(
+        "the full quota cannot be cleared during the drain of {}. End it now",
+        drain.holder()
+    );
+    undrain(report, drain, text).filter(|_| drain.phase != DrainPhase::Returning)
+}
+
 pub(super) fn end_later(report: &StatusReport, drain: &Drain) -> Option<Remedy> {
     let holder = drain.holder();
     let text = match drain.phase {

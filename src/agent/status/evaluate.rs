@@ -109,7 +109,7 @@ fn find_warnings(
     found.extend(add_backups(report, facts, cluster));
     found.extend(warnings::of_members(report));
     found.extend(warnings::unfinished_url_change(plan).filter(|_| state.goal.is_none()));
-    found.extend(space_warnings(&report.members, spec.space.auto));
+    found.extend(space_warnings(&report.members, spec.space.auto, state.drain.as_ref()));
     found.extend(state.drain.as_ref().and_then(|it| drain::overdue(it, now_ms)));
     mark_full_quota(report);
     // The other agents may refuse a removed one, which says nothing about the cluster.

@@ -1,6 +1,7 @@
 //! The warnings of `status` about database size and the space quota. Pure.
 
 use base::shown_bytes;
+use control::Drain;
 use host::{
     MemberReport,
     problem::{Problem, ProblemCode},
@@ -57,7 +58,11 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
 }
 
 /// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
-pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<Problem> {
+pub(super) fn space_warnings(
+    members: &[MemberReport],
+    is_automatic: bool,
+    drain: Option<&Drain>,
+) -> Vec<Problem> {
     let free_space = if members.iter().any(|member| reports_full_quota(&member.errors)) {
         let (cause, command) = if is_below_quota(members) {
             ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
@@ -66,7 +71,13 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         } else {
             ("the space quota is full", "defrag --compact")
         };
-        let then = if let Some(down) = blocks_defragmentation(members) {
+        let then = if let Some(drain) = drain {
+            format!(
+                "The alarm cannot be cleared while {} holds the drain lock. Bring it back and run `etcd-manager {}`, or remove its members if it is lost",
+                drain.holder(),
+                drain.undrain()
+            )
+        } else if let Some(down) = blocks_defragmentation(members) {
             format!(
                 "Stock etcd is not defragmented until {down} is healthy, so bring {down} back first. If it is lost, move it to another host, or continue with one member fewer: `etcd-manager member remove {down}` (docs/handbook/full-database.md)"
             )
@@ -78,7 +89,7 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         let text = format!("{cause}, so the cluster rejects writes");
         Some(Problem::of_cluster(ProblemCode::QuotaFull, text).advising(format!("{then}. {USAGE}")))
     } else {
-        near(members).or_else(|| soon(members))
+        near(members, drain).or_else(|| soon(members))
     };
     free_space.into_iter().chain(uncompacted(members)).collect()
 }
@@ -90,7 +101,7 @@ fn blocks_defragmentation(members: &[MemberReport]) -> Option<&str> {
     serving.any(|it| it.program.is_some() && !it.is_etcd_node()).then_some(down.name.as_str())
 }
 
-fn near(members: &[MemberReport]) -> Option<Problem> {
+fn near(members: &[MemberReport], drain: Option<&Drain>) -> Option<Problem> {
     let shares = members.iter().filter_map(|member| {
         let quota = member.quota_bytes.filter(|quota| *quota > 0)?;
         let bytes = member.db_bytes?;
@@ -100,6 +111,8 @@ fn near(members: &[MemberReport]) -> Option<Problem> {
     let in_use = member.db_in_use_bytes.unwrap_or(bytes);
     let remedy = if in_use.saturating_mul(100) / quota >= NEAR {
         "Delete unused keys or raise `quota-backend-bytes`"
+    } else if drain.is_some() {
+        "After the drain, run `etcd-manager defrag` to reclaim the unused space"
     } else {
         "Run `etcd-manager defrag` to reclaim the unused space"
     };
@@ -140,7 +153,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
-        super::space_warnings(members, is_automatic).iter().map(Problem::to_string).collect()
+        super::space_warnings(members, is_automatic, None).iter().map(Problem::to_string).collect()
     }
 
     #[test]
@@ -183,6 +196,6 @@ mod tests {
         members[0].quota_full_s = Some(8 * 86_400);
         assert_eq!(space_warnings(&members, false).len(), 1, "the quota is not near");
         members[0].quota_bytes = Some(0);
-        assert_eq!(near(&members), None, "it has no limit");
+        assert_eq!(near(&members, None), None, "it has no limit");
     }
 }

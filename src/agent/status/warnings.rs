@@ -98,7 +98,7 @@ pub(super) fn of_members(report: &StatusReport) -> Vec<Problem> {
 #[must_use]
 pub fn warnings_from_api(members: &[MemberReport]) -> Vec<Problem> {
     let each = members.iter().flat_map(|member| [slow(member), other_error(member)]).flatten();
-    space_warnings(members, false).into_iter().chain(each).chain(unsound(members)).collect()
+    space_warnings(members, false, None).into_iter().chain(each).chain(unsound(members)).collect()
 }
 
 /// Warns about members that run an `UNSOUND` version.

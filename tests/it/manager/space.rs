@@ -87,11 +87,15 @@ async fn recorded_revisions_are_compacted_before_the_quota_is_full() -> Result<(
     let managed = Managed::new(1, &spec(Kind::Ours, tables)?)?;
     managed.ended(&["apply"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
-    ensure!(!write(&managed, (14, 1)).await?, "the quota has room");
-    wait::until_blocking(SOON, "an event points to the usage", || {
-        ensure!(texts(&managed)?.iter().any(|text| text.contains("backup usage")));
+    let (mut pace, mut revision) = (tokio::time::interval(Duration::from_secs(1)), 1);
+    while !texts(&managed)?.iter().any(|text| text.contains(phrases::storage::HISTORY_LOST)) {
+        pace.tick().await;
+        ensure!(revision < 40 && !write(&managed, (1, 1)).await?, "no event names lost revisions");
+        revision += 1;
+    }
+    wait::until_blocking(SOON, "every revision can be restored", || {
         let range = managed.status()?["backup"]["restorable"].clone();
-        ensure!(range["first_revision"] == 1 && range["last_revision"] == 15, "{range}");
+        ensure!(range["first_revision"] == 1 && range["last_revision"] == revision, "{range}");
         Ok::<_, anyhow::Error>(())
     })?;
     let old =

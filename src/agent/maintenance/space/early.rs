@@ -1,23 +1,39 @@
-//! Compacts before the quota is full, as `[space] compact-percent` asks.
+//! Compacts before the quota is full, as `[space] compact-percent` asks, if that frees enough (R22).
+
+mod decide;
+mod estimate;
 
 use base::Revision;
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, timeout};
 
-use super::{error::SpaceError, members::Member, work::Work};
+use self::{
+    decide::{Growth, Pressure, Target},
+    estimate::{Samples, oldest_revision},
+};
+use super::{
+    error::SpaceError,
+    members::{self, Member},
+    work::{CALL_MAX, Work},
+};
 use crate::hosts;
 
-/// The growth, in percent of the quota, between two compactions. Without it, a cluster whose
-/// current keys exceed the threshold would keep no history at all.
-const GROWTH_PERCENT: u64 = 5;
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(10);
+/// The interval between estimates, unless the quota is filling fast.
+const REVIEW: Duration = Duration::from_secs(60);
+/// The wait for this host's backup lock, which short tasks hold too.
+const LOCK_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct EarlyCompaction {
-    /// The lowest use of the quota since the last compaction, in percent.
-    lowest: Option<u64>,
-    /// The revision of that compaction.
-    revision: i64,
+    /// The epoch that the observed revisions belong to.
+    epoch: u64,
+    /// The difference between the members' sizes, last measured outside a backup.
+    spread: u64,
+    growth: Growth,
+    samples: Samples,
+    /// When a compaction was last found to free too little.
+    declined: Option<Instant>,
     failed: Option<(Instant, String)>,
 }
 
@@ -25,11 +41,31 @@ impl EarlyCompaction {
     /// Compacts if that is due. Returns a warning if it failed.
     pub(super) async fn round(&mut self, work: &Work<'_>, members: &[Member]) -> Option<String> {
         let threshold = work.spec.space.compact_percent?;
-        let used = members.iter().filter_map(|it| it.percent_of_quota(it.in_use)).max()?;
+        let epoch = work.cluster.control.state().lineage().map_or(0, |it| it.epoch.get());
+        if epoch != self.epoch {
+            *self = Self { epoch, ..Self::default() };
+        }
+        let fullest = members.iter().max_by_key(|it| it.percent_of_quota(it.in_use))?;
+        let least = members.iter().map(|it| it.in_use).filter(|it| *it > 0).min()?;
+        // Stock etcd counts the pages that a snapshot pins as in use, and no compaction frees them.
+        if work.cluster.backups.lock.try_lock().is_ok() {
+            self.spread = fullest.in_use.saturating_sub(least);
+        }
+        let in_use = fullest.in_use.min(least + self.spread);
+        let percent = fullest.percent_of_quota(in_use)?;
+        let revision = members.iter().filter_map(|it| it.revision).max()?;
+        let grown = self.growth.observe(Instant::now(), revision, in_use, fullest.quota?);
+        if let Some(grown) = grown
+            && let Ok(client) = work.client(members.iter().filter(|it| it.is_healthy), CALL_MAX)
+        {
+            Box::pin(self.samples.add(&client, &grown)).await;
+        }
         self.failed.take_if(|(at, _)| at.elapsed() >= RETRY);
-        if self.is_due(used, threshold)
+        self.declined.take_if(|at| at.elapsed() >= REVIEW);
+        if percent >= threshold
             && self.failed.is_none()
-            && let Err(error) = self.compact(work, members, used).await
+            && (self.declined.is_none() || self.growth.pressure() != Pressure::Low)
+            && let Err(error) = Box::pin(self.compact(work, members, percent)).await
         {
             let text = format!("cannot free space before the quota is full: {error}");
             self.failed = Some((Instant::now(), text));
@@ -37,38 +73,79 @@ impl EarlyCompaction {
         self.failed.as_ref().map(|(_, text)| text.clone())
     }
 
-    fn is_due(&mut self, used: u64, threshold: u64) -> bool {
-        self.lowest = self.lowest.map(|lowest| lowest.min(used));
-        used >= threshold && self.lowest.is_none_or(|lowest| used >= lowest + GROWTH_PERCENT)
-    }
-
     async fn compact(
         &mut self,
         work: &Work<'_>,
         members: &[Member],
-        used: u64,
+        percent: u64,
     ) -> Result<(), SpaceError> {
-        // A recorder that makes no progress has its own warning.
-        let Some(revision) = target(work, members).await?.filter(|it| *it > self.revision) else {
+        // A compaction between a snapshot and its hash leaves nothing to verify the backup against.
+        let (lock, may_wait) =
+            (&work.cluster.backups.lock, self.growth.pressure() != Pressure::Critical);
+        if may_wait && timeout(LOCK_WAIT, lock.lock()).await.is_err() {
+            return Ok(());
+        }
+        let Some((oldest, target)) = Box::pin(self.target(work, members)).await? else {
+            self.declined = Some(Instant::now());
             return Ok(());
         };
-        work.compact_early(members, Revision::new(revision), used).await?;
-        (self.lowest, self.revision) = (Some(used), revision);
+        let no_backup = lock.try_lock();
+        if may_wait
+            && (no_backup.is_err() || members::reader(work.cluster, work.spec).await.is_some())
+        {
+            return Ok(());
+        }
+        let text = event(oldest, target, percent);
+        work.compact_early(members, Revision::new(target.revision), text).await?;
+        drop(no_backup);
+        self.growth.note_compaction();
         work.defragment_crowded().await
+    }
+
+    /// The oldest revision that the cluster has, and the compaction to run, if any is worthwhile.
+    async fn target(
+        &mut self,
+        work: &Work<'_>,
+        members: &[Member],
+    ) -> Result<Option<(i64, Target)>, SpaceError> {
+        // A recorder that makes no progress has its own warning.
+        let Some(limit) = recorded(work, self.epoch).await else { return Ok(None) };
+        let mut targets = self.growth.targets(limit);
+        if targets.is_empty() || !members.iter().any(|it| it.is_healthy) {
+            return Ok(None);
+        }
+        let client = work.client(members.iter().filter(|it| it.is_healthy), CALL_MAX)?;
+        let oldest = oldest_revision(&client).await?;
+        self.samples.forget_compacted(&client, oldest).await?;
+        targets.retain(|it| it.revision > oldest);
+        for target in &mut targets {
+            target.frees = self.samples.freed_at(&client, target.revision).await?;
+        }
+        Ok(self.growth.choose(&targets, self.samples.bytes()).map(|it| (oldest, it)))
     }
 }
 
-/// The latest revision that may be compacted, if it is known.
-async fn target(work: &Work<'_>, members: &[Member]) -> Result<Option<i64>, SpaceError> {
+/// The event names no keys, because readers see it.
+fn event(oldest: i64, Target { revision, keeps, .. }: Target, percent: u64) -> String {
+    let before = match keeps.as_secs() {
+        0 => "now".to_owned(),
+        seconds => format!("{} ago", humantime::format_duration(Duration::from_secs(seconds))),
+    };
+    format!(
+        "compacted to revision {revision}, because {percent}% of the quota was in use. Clients can no longer read or watch revisions {oldest} to {}, the history until about {before}. `etcd-manager backup usage` shows which prefix grows",
+        revision - 1
+    )
+}
+
+/// The latest revision that the deltas allow to be compacted, if it is known.
+async fn recorded(work: &Work<'_>, epoch: u64) -> Option<i64> {
     if work.spec.backup.as_ref().is_none_or(|backup| backup.deltas.is_none()) {
-        return Ok(Some(work.keys(members).await?.0.get()));
+        return Some(i64::MAX);
     }
     let answers = Box::pin(hosts::ask_all_hosts(work.cluster, work.spec, None)).await;
     // An unreachable host refills its deltas from the others.
     let reachable = answers.iter().filter_map(|answer| answer.facts.as_ref().ok());
-    let recorded = reachable.filter(|it| !it.reports.is_empty()).map(|it| it.recorded);
-    let epoch = work.cluster.control.state().lineage().map_or(0, |it| it.epoch.get());
-    Ok(recorded_by_all(recorded, epoch))
+    recorded_by_all(reachable.filter(|it| !it.reports.is_empty()).map(|it| it.recorded), epoch)
 }
 
 /// Keeps the last recorded revision too, because a recorder resumes from it.
@@ -85,14 +162,5 @@ mod tests {
     fn only_revisions_that_every_host_has_recorded_are_compacted() {
         let with = |other| recorded_by_all([Some((2, 50)), other].into_iter(), 2);
         assert_eq!([Some((2, 40)), Some((1, 90)), None].map(with), [Some(39), None, None]);
-    }
-
-    #[test]
-    fn another_compaction_needs_growth() {
-        let mut early = EarlyCompaction::default();
-        assert_eq!([59, 60].map(|used| early.is_due(used, 60)), [false, true]);
-        early.lowest = Some(70);
-        let due = [70, 74, 75, 10, 60].map(|used| early.is_due(used, 60));
-        assert_eq!(due, [false, false, true, false, true]);
     }
 }

@@ -32,6 +32,7 @@ pub(super) struct Member {
     pub(super) bytes: u64,
     /// Database bytes in use, excluding free pages.
     pub(super) in_use: u64,
+    pub(super) revision: Option<i64>,
     /// The space quota: 0 if unlimited, `None` if unknown.
     pub(super) quota: Option<u64>,
     /// Free space on the member's disk.
@@ -156,6 +157,7 @@ async fn refreshed(
             role: if status.leader == Some(member.id) { Role::Leader } else { Role::Follower },
             bytes: status.db_bytes,
             in_use: status.db_in_use_bytes,
+            revision: Some(status.revision.get()),
             errors: if host::status_has_alarms(&status) { status.errors } else { member.errors },
             ..member
         },
@@ -178,6 +180,7 @@ fn member(observed: &NodeObservation, report: &MemberReport, own: &Path) -> Opti
         defragments_online: running.launch.binary == own,
         bytes: report.db_bytes?,
         in_use: report.db_in_use_bytes?,
+        revision: report.revision,
         quota: given.or(report.quota_bytes),
         disk_free: report.disk_free_bytes,
         restarts: report.restarts,
@@ -215,6 +218,7 @@ mod tests {
             defragments_online: true,
             bytes: bytes * MIB,
             in_use: in_use * MIB,
+            revision: None,
             quota: Some(1000 * MIB),
             disk_free: None,
             restarts: 0,

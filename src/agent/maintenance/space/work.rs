@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The timeout of a call that does not depend on the database size.
-const CALL_MAX: Duration = Duration::from_secs(10);
+pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
 /// The timeout of a call that does, plus one second for every `BYTES_A_SECOND`.
 const LONG_CALL_MAX: Duration = Duration::from_secs(2 * 60);
 const BYTES_A_SECOND: u64 = 4 << 20;
@@ -154,30 +154,43 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Compacts while `percent` of the quota is in use. The event names no keys, because readers see it.
+    /// Compacts, and records `event` as soon as the history is gone.
     pub(super) async fn compact_early(
         &self,
         members: &[Member],
         revision: Revision,
-        percent: u64,
+        event: String,
     ) -> Result<(), SpaceError> {
         check_not_corrupt(members)?;
-        self.compact_to(members, revision).await?;
-        let text = format!(
-            "compacted to revision {revision}, because {percent}% of the quota was in use. `etcd-manager backup usage` shows which prefix grows"
-        );
-        self.report(None, text).await;
+        self.check_admitted(Operation::EarlyCompaction)?;
+        let client = self.client(members.iter().filter(|it| it.is_healthy), LONG_CALL_MAX)?;
+        match client.compact(revision, false).await {
+            Ok(()) => self.report(None, event).await,
+            Err(error) if is_already_compacted(&error) => {}
+            Err(error) => return Err(error.into()),
+        }
+        self.await_compacted().await;
         Ok(())
     }
 
-    /// Defragments the members that are close to their quota and keep serving meanwhile.
+    /// Defragments the members that are close to their quota and keep serving
+    /// meanwhile. Does nothing during a drain, and does not wait for a backup.
     pub(super) async fn defragment_crowded(&self) -> Result<(), SpaceError> {
+        if self.check_may_continue().is_err() {
+            return Ok(());
+        }
         for member in members::observe(self.cluster, self.spec).await {
-            if member.defragments_online && member.is_crowded() {
+            if member.defragments_online && member.is_crowded() && !self.is_backing_up().await {
                 Box::pin(self.defragment(&member.name)).await?;
             }
         }
         Ok(())
+    }
+
+    /// Whether any host holds its backup lock.
+    pub(super) async fn is_backing_up(&self) -> bool {
+        self.cluster.backups.lock.try_lock().is_err()
+            || Box::pin(members::reader(self.cluster, self.spec)).await.is_some()
     }
 
     async fn compact_to(&self, members: &[Member], revision: Revision) -> Result<(), SpaceError> {
@@ -190,6 +203,11 @@ impl Work<'_> {
             Err(error) if is_already_compacted(&error) => {}
             Err(error) => return Err(error.into()),
         }
+        self.await_compacted().await;
+        Ok(())
+    }
+
+    async fn await_compacted(&self) {
         let started = Instant::now();
         let mut before = u64::MAX;
         while started.elapsed() < COMPACTED_MAX {
@@ -201,7 +219,6 @@ impl Work<'_> {
             }
             before = in_use;
         }
-        Ok(())
     }
 
     /// Defragments one member while no other is stopped and no backup is running. Stock etcd would
@@ -363,13 +380,17 @@ impl Work<'_> {
 
     /// Checks that this agent is still the leader and that nothing else needs the members.
     fn check_may_continue(&self) -> Result<(), SpaceError> {
+        self.check_admitted(Operation::Defragmentation)
+    }
+
+    fn check_admitted(&self, operation: Operation) -> Result<(), SpaceError> {
         if self.cluster.leader_term() != self.term || self.term.is_none() {
             return Err(SpaceError::NotLeader);
         }
-        self.cluster.admit(Operation::Defragmentation).map_err(SpaceError::Busy)
+        self.cluster.admit(operation).map_err(SpaceError::Busy)
     }
 
-    fn client<'a>(
+    pub(super) fn client<'a>(
         &self,
         members: impl Iterator<Item = &'a Member>,
         request_timeout: Duration,
@@ -398,7 +419,7 @@ pub(super) async fn note(cluster: &AgentContext, member: Option<&Member>, text: 
 }
 
 /// Recognises etcd's "mvcc: required revision has been compacted".
-fn is_already_compacted(error: &ClientError) -> bool {
+pub(super) fn is_already_compacted(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { message, .. } if message.contains("been compacted"))
 }
 

@@ -33,3 +33,5 @@ pub(crate) fn no_space_for_ballast(size: impl Display) -> String {
 pub(crate) fn ballast_deleted(size: impl Display) -> String {
     format!("deleted its ballast file of {size}")
 }
+
+pub(crate) const HISTORY_LOST: &str = "can no longer read or watch revisions 1 to ";
