@@ -2,6 +2,7 @@
 
 mod clients;
 mod listing;
+mod progress;
 
 use std::{
     error::Error,
@@ -9,32 +10,34 @@ use std::{
     ops::Range,
     sync::{
         Arc, LazyLock, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc,
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use object_store::{
-    GetOptions, ObjectStore, ObjectStoreExt as _,
+    GetOptions, ObjectStore, ObjectStoreExt as _, PutPayload,
     azure::AzureConfigKey,
     list::{PaginatedListOptions, PaginatedListStore},
     multipart::{MultipartStore, PartId},
     path::Path,
 };
+use parking_lot::Mutex;
 use spec::{StoreService, StoreUrl};
 use tokio::runtime::{Builder, Runtime};
 
-use self::listing::RemovedKeys;
+use self::{
+    listing::RemovedKeys,
+    progress::{ANSWER_MAX, STALL_MAX, StallLimit},
+};
 use crate::{
     credentials::{ConfigError, Credentials, Setting},
     objects::{Listing, Objects, Refusal, StoreError},
 };
 
-/// The timeout of a call, plus one second for every `BYTES_A_SECOND` transferred.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
-const BYTES_A_SECOND: u64 = 32 << 10;
 /// Some stores copy the parts of an upload when it is completed.
 const PART_COPY_MAX: Duration = Duration::from_secs(2);
 /// The most that one call reads into memory.
@@ -57,6 +60,7 @@ struct Cloud {
     /// are not sent from the start, because some S3-compatible stores reject them.
     with_checksums: OnceLock<Arc<dyn Client>>,
     is_versioned: AtomicBool,
+    stall_limit: Mutex<StallLimit>,
 }
 
 impl std::fmt::Debug for Cloud {
@@ -76,6 +80,7 @@ pub(crate) fn connect(
         client: clients::build(url, credentials)?,
         with_checksums: OnceLock::new(),
         is_versioned: AtomicBool::new(false),
+        stall_limit: Mutex::default(),
     }))
 }
 
@@ -84,6 +89,25 @@ impl Cloud {
     fn at(&self, key: &str) -> io::Result<(Arc<dyn Client>, Path)> {
         let client = self.with_checksums.get().unwrap_or(&self.client);
         Ok((client.clone(), Path::parse(key).map_err(|error| to_io_error(&error.into()))?))
+    }
+
+    /// Runs a call that sends `content`, for as long as it makes progress.
+    fn send<T: Send + 'static, F: Future<Output = object_store::Result<T>> + Send + 'static>(
+        &self,
+        content: &[u8],
+        call: impl FnOnce(PutPayload) -> F,
+    ) -> io::Result<T> {
+        let (body, bytes) = (progress::chunked(content), content.len());
+        let limit = self.stall_limit.lock().of(bytes);
+        let sent = run_transfer(limit, || progress::position(&body), call(body.clone()));
+        match &sent {
+            Ok((_, idle)) => self.stall_limit.lock().note_success(bytes, *idle),
+            Err(error) if error.kind() == ErrorKind::TimedOut => {
+                self.stall_limit.lock().note_timeout(bytes);
+            }
+            Err(_) => {}
+        }
+        Ok(sent?.0)
     }
 
     /// A client that sends checksums, if their absence may be the cause of this error.
@@ -140,14 +164,24 @@ impl Objects for Cloud {
                 format!("{key} is larger than 1 GiB"),
             ));
         }
-        run(time_for(bytes), answer.bytes())
+        let received = Arc::new(AtomicUsize::new(0));
+        let (counter, mut chunks) = (received.clone(), answer.into_stream());
+        let read = async move {
+            let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default());
+            while let Some(chunk) = chunks.try_next().await? {
+                content.extend_from_slice(&chunk);
+                counter.store(content.len(), Ordering::Relaxed);
+            }
+            Ok(Bytes::from(content))
+        };
+        Ok(run_transfer(STALL_MAX, || Some(received.load(Ordering::Relaxed)), read)?.0)
     }
 
     fn put(&self, key: &str, content: Bytes) -> io::Result<()> {
-        let ((client, path), limit) = (self.at(key)?, time_for(content.len() as u64));
+        let (client, path) = self.at(key)?;
         let put = |client: Arc<dyn Client>| {
-            let (path, content) = (path.clone(), content.clone());
-            run(limit, async move { client.put(&path, content.into()).await })
+            let path = path.clone();
+            self.send(&content, |body| async move { client.put(&path, body).await })
         };
         let written = put(client).or_else(|error| {
             let client = self.checksum_client(&error).ok_or(error)?;
@@ -182,8 +216,8 @@ impl Objects for Cloud {
         content: Bytes,
     ) -> io::Result<String> {
         let ((client, path), upload) = (self.at(key)?, upload.to_owned());
-        let sent = run(time_for(content.len() as u64), async move {
-            Ok(client.put_part(&path, &upload, index, content.into()).await?.content_id)
+        let sent = self.send(&content, |body| async move {
+            Ok(client.put_part(&path, &upload, index, body).await?.content_id)
         });
         sent.map_err(|error| {
             let Some(client) = self.checksum_client(&error) else { return error };
@@ -224,21 +258,26 @@ fn signature_forbids_deletion(settings: &[Setting]) -> bool {
         && others.into_iter().all(|it| value(it).is_none())
 }
 
-fn time_for(bytes: u64) -> Duration {
-    ANSWER_MAX + Duration::from_secs(bytes / BYTES_A_SECOND)
-}
-
-/// Runs a call and waits for it. Uses a channel, because the caller may be inside another runtime.
 fn run<T: Send + 'static>(
     limit: Duration,
     call: impl Future<Output = object_store::Result<T>> + Send + 'static,
 ) -> io::Result<T> {
+    Ok(run_transfer(limit, || None, call)?.0)
+}
+
+/// Runs a call and [waits](progress::wait) for it. Uses a channel, because the caller may be inside
+/// another runtime.
+fn run_transfer<T: Send + 'static>(
+    limit: Duration,
+    position: impl Fn() -> Option<usize>,
+    call: impl Future<Output = object_store::Result<T>> + Send + 'static,
+) -> io::Result<(T, Duration)> {
     let runtime =
         RUNTIME.as_ref().map_err(|error| StoreError::io(error.kind(), error.to_string()))?;
     let (sender, answer) = mpsc::sync_channel(1);
     let task = runtime.spawn(async move { drop(sender.send(call.await)) });
-    match answer.recv_timeout(limit) {
-        Ok(answer) => answer.map_err(|error| to_io_error(&error)),
+    match progress::wait(&answer, limit, position) {
+        Ok((answer, idle)) => Ok((answer.map_err(|error| to_io_error(&error))?, idle)),
         Err(mpsc::RecvTimeoutError::Timeout) => {
             task.abort();
             Err(StoreError::io(ErrorKind::TimedOut, format!("no answer within {limit:?}")))
@@ -314,6 +353,33 @@ fn reason(error: &(dyn Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Guards the assumption about the HTTP client on which [`progress::position`] rests.
+    #[test]
+    fn the_position_of_a_write_follows_the_bytes_that_the_store_reads() {
+        use std::io::Read as _;
+
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let settings = vec![
+            Setting::new("aws_endpoint_url", &format!("http://{}", server.local_addr().unwrap())),
+            Setting::new("aws_access_key_id", "i"),
+            Setting::new("aws_secret_access_key", "s"),
+        ];
+        let credentials = Credentials { origin: String::new(), settings };
+        let client = clients::build(&"s3://b".parse().unwrap(), &credentials).unwrap();
+        let body = progress::chunked(&vec![0; 64 << 20]);
+        let sent = body.clone();
+        let put = async move { client.put(&Path::from("k"), sent).await };
+        let task = RUNTIME.as_ref().unwrap().spawn(put);
+        let (mut socket, mut buffer) = (server.accept().unwrap().0, vec![0; 256 << 10]);
+        let read = (0..255).filter_map(|_| {
+            socket.read_exact(&mut buffer).unwrap();
+            progress::position(&body)
+        });
+        let positions: std::collections::BTreeSet<usize> = read.collect();
+        task.abort();
+        assert!(positions.len() > 2, "{positions:?}");
+    }
 
     #[test]
     fn a_bucket_lock_is_a_denial() {

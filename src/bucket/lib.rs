@@ -6,7 +6,7 @@
 //! a [`StoreError`], and [`Refusal::of`] identifies those that a retry cannot fix.
 //!
 //! The real clients need the `cloud` feature. They run on one shared Tokio worker thread. Each call
-//! spawns a task there and waits on a channel, with a timeout.
+//! spawns a task there and waits on a channel, until it stops making progress.
 
 mod bucket;
 #[cfg(feature = "cloud")]

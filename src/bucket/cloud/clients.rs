@@ -161,7 +161,7 @@ fn settings<'a, K: FromStr + PartialEq>(
 
 /// Builds the HTTP options. Plain HTTP is allowed only for an explicit `http://` endpoint.
 fn options(credentials: &Credentials) -> Result<ClientOptions, ConfigError> {
-    // Each call has its own timeout, based on its size.
+    // Each call has its own timeout, based on its progress.
     let mut options = ClientOptions::new().with_timeout_disabled();
     for Setting { name, value, .. } in &credentials.settings {
         let wrong = |reason: &str| ConfigError::InvalidSetting {
