@@ -89,7 +89,7 @@ pub use store::{
     stores_below, stores_in,
 };
 pub use trim::Trim;
-pub use upload::{Step, Uploaded, Uploader};
+pub use upload::{PartJob, PartOutcome, Step, Uploaded, Uploader};
 pub use usage::{
     KeyUsage, RevisionGap, UsageCounts, UsageOrder, UsagePeriod, UsageQuery, UsageRow,
     snapshot_usage,

@@ -1,14 +1,17 @@
-//! Copies a host's backups and deltas to an object store in short steps. Deltas are sent between
-//! the parts of a large backup, and the caller can stop after any step.
+//! Copies a host's backups and deltas to an object store in short steps. The parts of a backup
+//! can be sent concurrently with the deltas, and the caller can stop after any step.
 //!
 //! Nothing is deleted because a local directory lacks it. The retention rules are applied to the
 //! store's own content.
 
 mod directories;
+mod job;
 mod listing;
+mod recheck;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod verifications;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,19 +23,21 @@ use std::{
 use bucket::Refusal;
 use spec::BackupSpec;
 
+pub use self::job::{PartJob, PartOutcome};
 use self::{
     directories::{CALL_MAX, Directories, Listed},
+    job::Work,
     listing::{Manifests, PendingListing},
-    transfer::Transfer,
+    transfer::{Transfer, progress},
 };
 use crate::{
     chain::missing,
     delta::DeltaId,
     id::BackupId,
     inventory::Inventory,
-    manifest::{Manifest, Verified},
+    manifest::Manifest,
     retention::{RetentionVerdict, evaluate},
-    store::{Backup, Store, deltas_in, ids, if_found, set_aside_in, was_tried},
+    store::{Backup, Store, deltas_in, ids, set_aside_in},
 };
 
 /// The most deltas that one step sends or deletes.
@@ -60,7 +65,11 @@ pub struct Uploader {
     next_listing: Option<Manifests>,
     listing: Option<PendingListing>,
     listing_wait: Duration,
+    /// The backup to send next, and its directory.
+    next: Option<(Store, Manifest)>,
     transfer: Option<Transfer>,
+    /// The progress of the upload while a [`PartJob`] has it.
+    running: Option<String>,
     /// Backups pruned from the store. They are not sent again while a directory still has them.
     pruned: BTreeSet<BackupId>,
     /// Deltas up to this state were pruned and are not sent again.
@@ -116,7 +125,7 @@ impl Uploader {
     /// uploader, from which an upload resumes after a restart. Without `desired`, it neither prunes
     /// nor merges.
     #[must_use]
-    pub const fn new(store: Store, desired: Option<BackupSpec>, checkpoint: PathBuf) -> Self {
+    pub fn new(store: Store, desired: Option<BackupSpec>, checkpoint: PathBuf) -> Self {
         Self {
             store,
             desired,
@@ -129,7 +138,9 @@ impl Uploader {
             next_listing: Some(Manifests::Reread),
             listing: None,
             listing_wait: LISTING_WAIT,
+            next: None,
             transfer: None,
+            running: None,
             pruned: BTreeSet::new(),
             pruned_deltas: None,
             withdrawn: BTreeSet::new(),
@@ -164,7 +175,11 @@ impl Uploader {
             backup: last.map(|it| it.id),
             verified: self.whole().rfind(|it| it.verified.is_some()).map(|it| it.id),
             restorable_to: last.map(|it| it.restorable_to(&deltas)),
-            progress: self.transfer.as_ref().map(Transfer::progress),
+            progress: self
+                .transfer
+                .as_ref()
+                .map(Transfer::progress)
+                .or_else(|| self.running.clone()),
             warning: self
                 .store
                 .keyring()
@@ -191,21 +206,64 @@ impl Uploader {
     /// Sends some deltas and one part of a backup, the latest state first, and prunes. After an
     /// error, the next step resumes where this one failed.
     pub fn step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
+        let step = self.step_without_part(dirs, now_s)?;
+        let Some(job) = self.next_part() else { return Ok(step) };
+        Ok(Step { bytes: step.bytes + self.finish_part(job.run(now_s))?, has_more: true })
+    }
+
+    /// Like [`Uploader::step`], for a caller that runs [`Uploader::next_part`] concurrently.
+    pub fn step_without_part(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
         self.try_step(dirs, now_s).inspect_err(|_| self.refresh())
+    }
+
+    #[must_use]
+    pub const fn has_backup_to_send(&self) -> bool {
+        self.next.is_some() || self.is_sending()
+    }
+
+    /// Whether the upload of a backup has started.
+    #[must_use]
+    pub const fn is_sending(&self) -> bool {
+        self.transfer.is_some() || self.running.is_some()
+    }
+
+    /// The job to run after a successful step. No other follows until [`Uploader::finish_part`].
+    pub fn next_part(&mut self) -> Option<PartJob> {
+        let (progress, work) = match self.transfer.take() {
+            Some(it) => (it.progress(), Work::Continue(it.into())),
+            None => {
+                self.next.take().map(|it| (progress(&it.1, 0, "sent"), Work::Begin(it.into())))?
+            }
+        };
+        self.running = Some(progress);
+        let (directories, to) = (self.directories.clone(), self.store.clone());
+        Some(PartJob { work, directories, to, checkpoint: self.checkpoint.clone() })
+    }
+
+    /// Publishes the backup if this part was its last. Returns the bytes transferred.
+    pub fn finish_part(&mut self, outcome: PartOutcome) -> io::Result<u64> {
+        let PartOutcome { transfer, mut bytes } = outcome;
+        self.running = None;
+        match transfer {
+            Some(it) if it.is_done() => bytes = self.publish(it.manifest()).and(bytes),
+            Some(it) => self.transfer = (!it.is_abandoned()).then_some(it),
+            None => self.read_failures += usize::from(bytes.is_err()),
+        }
+        bytes.inspect_err(|_| self.refresh())
     }
 
     fn try_step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
         self.update_listing()?;
         let in_turn = dirs.iter().cycle().skip(self.read_failures).take(dirs.len());
         let dirs = self.directories.list(in_turn)?;
-        let next = if self.transfer.is_none() { self.next_backup(&dirs)? } else { None };
+        let next = if self.has_backup_to_send() { None } else { self.next_backup(&dirs)? };
         self.send_verifications(&dirs, now_s)?;
         if self.is_listed() && self.unwithdrawn.is_none() {
             self.withdraw_deltas(&dirs)?;
         }
         let mut step = self.send_deltas(&dirs)?;
         // Prune only after the deltas are sent, because a backup may be kept just as their base.
-        let is_idle = self.listing.is_none() && self.transfer.is_none() && !step.has_more;
+        let is_idle = self.listing.is_none() && !self.is_sending() && !step.has_more;
         if self.has_changed && self.unpruned.is_none() && is_idle {
             let error = self.prune(now_s).err();
             if let Some(error) = &error {
@@ -215,17 +273,7 @@ impl Uploader {
             step.has_more = self.has_changed;
         }
         if let Some((dir, manifest)) = next {
-            self.begin(dir, manifest, now_s).inspect_err(|_| self.read_failures += 1)?;
-            step.has_more = true;
-        }
-        if let Some(mut transfer) = self.transfer.take() {
-            let sent = transfer.step(&mut self.directories);
-            if transfer.is_done() {
-                self.publish(transfer.manifest())?;
-            } else if !transfer.is_abandoned() {
-                self.transfer = Some(transfer);
-            }
-            step = Step { bytes: step.bytes + sent?, has_more: true };
+            self.next = Some((dir.clone(), manifest));
         }
         Ok(step)
     }
@@ -319,20 +367,6 @@ impl Uploader {
         Ok(None)
     }
 
-    /// Starts an upload. A damaged local copy is marked as such and not sent.
-    fn begin(&mut self, dir: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
-        let id = manifest.id;
-        let started =
-            Transfer::begin(&mut self.directories, dir, &self.store, manifest, &self.checkpoint);
-        match if_found(started) {
-            Err(error) if error.kind() == ErrorKind::InvalidData => {
-                let damaged = Verified::damaged(now_s * 1000, error.to_string());
-                self.directories.call(dir, 0, move |dir| dir.note_verified(id, &damaged))
-            }
-            started => started.map(|started| self.transfer = started),
-        }
-    }
-
     fn publish(&mut self, manifest: &Manifest) -> io::Result<()> {
         let id = manifest.id;
         self.store.publish(manifest)?;
@@ -341,38 +375,6 @@ impl Uploader {
         }
         self.backups.insert(id, Backup::unverified(manifest.clone()));
         self.has_changed = true;
-        Ok(())
-    }
-
-    /// Copies verification results to the store. The uploaded snapshot was read back, so the local
-    /// result applies to it.
-    fn send_verifications(&mut self, dirs: &[Listed<'_>], now_s: u64) -> io::Result<()> {
-        for backup in self.backups.values_mut().filter(|it| it.verified.is_none()) {
-            let Some(Manifest { id, snapshot, .. }) = backup.whole().cloned() else { continue };
-            let tried = dirs.iter().filter(|(_, files)| was_tried(files, id));
-            let mut copies: Vec<_> =
-                tried.filter_map(|(it, _)| Some((it, self.directories.backup(it, id)?))).collect();
-            copies
-                .retain(|(_, copy)| copy.manifest.as_ref().is_ok_and(|it| it.snapshot == snapshot));
-            if let Some(verified) = copies.iter().find_map(|(_, copy)| copy.verified.clone()) {
-                self.store.note_verified(id, &verified)?;
-                (backup.verified, self.has_changed) = (Some(verified), true);
-            } else if let Some((dir, copy)) = copies.pop()
-                && let (Ok(manifest), Some(fault)) = (copy.manifest, copy.fault)
-                && !self.examined.contains(&id)
-            {
-                // Damage to the local file does not affect the copy in the store.
-                let bytes = manifest.snapshot.bytes;
-                if self.directories.call(dir, bytes, move |dir| dir.check(&manifest)).is_ok() {
-                    let differs_from_cluster = copy.differs_from_cluster;
-                    let damaged = Verified::damaged(now_s * 1000, fault.clone());
-                    self.store.note_verified(id, &Verified { differs_from_cluster, ..damaged })?;
-                    (backup.fault, backup.differs_from_cluster) =
-                        (Some(fault), differs_from_cluster);
-                }
-                self.examined.extend((!self.directories.is_hung(dir)).then_some(id));
-            }
-        }
         Ok(())
     }
 

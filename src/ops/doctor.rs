@@ -107,7 +107,13 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     findings.extend(of_ports.filter(|it| !is_lost(survey, &it.host)));
     findings.extend(clocks::evaluate(&readings, survey.host_count()));
     findings.extend(survey.spec().and_then(|spec| round_trip::evaluate(spec, &examined)));
-    findings.extend(of_cluster(survey));
+    // The hosts' checks of the backups are more recent than the evidence behind the status.
+    let mut of_hosts = examined.iter().flat_map(|(_, found)| &found.findings);
+    let has_doubts =
+        of_hosts.any(|it| it.check == Check::Backups && it.result >= CheckStatus::Warning);
+    let rebuild = survey.status.as_ref().ok().and_then(|it| it.backup.as_ref()?.rebuild.as_ref());
+    let outdated = rebuild.filter(|it| it.ready && has_doubts).map(|it| &it.summary);
+    findings.extend(of_cluster(survey).into_iter().filter(|it| Some(&it.text) != outdated));
     findings.sort_by_key(|finding| (finding.check, std::cmp::Reverse(finding.result)));
     findings.dedup();
     let mut diagnosis = Diagnosis {

@@ -22,7 +22,7 @@ use spec::{BackupSpec, ClusterSpec, StoreUrl};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{POLL_INTERVAL, dirs, error::BackupError, remote};
+use super::{POLL_INTERVAL, dirs, error::BackupError, remote, upload::recheck::find_loss};
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
@@ -196,11 +196,7 @@ async fn update(
             dirs::in_dir(cluster, &dir, WRITE_MAX, move || Ok(shares_file_system(&path, &own)))
                 .await?
         }
-        Destination::Store(url) => {
-            // The kit's own read reports a store that fails.
-            drop(timeout(READ_MAX, has_listed_backup(cluster, url)).await);
-            false
-        }
+        Destination::Store(_) => false,
     };
     rewrites.lock().track(&kit, keyring.recipients());
     let work = move || refresh(&store.with_keyring(keyring), &kit, &host, &rewrites);
@@ -227,44 +223,34 @@ fn shares_file_system(dir: &Path, others: &[PathBuf]) -> bool {
     others.iter().any(|other| device(other) == own)
 }
 
-/// Checks the newest backup in this agent's cached listing of a store, if it has one. A lost backup
-/// makes the uploader list the store again, and refill it.
-async fn has_listed_backup(cluster: &AgentContext, url: &StoreUrl) -> Result<bool, BackupError> {
-    let newest = cluster.backups.store_listings.lock().get(url).and_then(|listing| {
-        Some((
-            listing.store.clone(),
-            listing.inventory.backups.iter().find_map(backup::Backup::whole)?.id,
-        ))
-    });
-    let Some((store, id)) = newest else { return Ok(true) };
-    let found = remote::blocking(move || Ok(store.find(id)?)).await?;
-    let is_there = found.is_some_and(|it| it.whole().is_some());
-    *cluster.backups.store_checks.lock() += u64::from(!is_there);
-    Ok(is_there)
-}
-
-/// Reads the kit and the newest manifest from each object store now. Returns the faults.
+/// Reads the kit and the newest manifest from each object store now, and lists its deltas. Returns the
+/// faults.
 pub(crate) async fn check_stores(cluster: &AgentContext) -> Vec<String> {
     let uuid = cluster.control.state().serving_lineage().map(|it| it.uuid.to_string());
     let (Some(uuid), Ok(Some(spec))) = (uuid, cluster.spec()) else { return Vec::new() };
-    let Some(desired) = spec.backup.as_ref().filter(|it| it.include_ca) else { return Vec::new() };
+    let Some(desired) = &spec.backup else { return Vec::new() };
     let (name, uuid) = (&spec.name, &uuid);
     let checks = desired.stores.iter().map(|url| async move {
         let read = async {
+            let loss = find_loss(cluster, url).await?;
+            if !desired.include_ca {
+                return Ok((true, loss));
+            }
             let (bucket, _) = remote::open(cluster, desired, url).await?;
             let store = Store::remote(cluster.host.settings.disk.clone(), &bucket, name, uuid)
                 .with_keyring(dirs::keyring(cluster, desired).await?);
             let has_kit = remote::blocking(move || Ok(store.read_kit()?.is_some())).await?;
-            Ok::<_, BackupError>((has_kit, has_listed_backup(cluster, url).await?))
+            Ok::<_, BackupError>((has_kit, loss))
         };
         let cause = match timeout(READ_MAX, Box::pin(read)).await {
-            Ok(Ok((true, true))) => return None,
+            Ok(Ok((true, None))) => return None,
             Ok(Ok((false, _))) => "its rebuild kit is missing".to_owned(),
-            Ok(Ok((true, false))) => "its latest backup is missing or damaged".to_owned(),
+            Ok(Ok((true, Some(loss)))) => loss.to_string(),
             Ok(Err(error)) => error.to_string(),
             Err(_elapsed) => format!("no answer within {READ_MAX:?}"),
         };
-        Some(format!("cannot confirm a rebuild from {url}: {cause}"))
+        let purpose = if desired.include_ca { "rebuild" } else { "restore" };
+        Some(format!("cannot confirm a {purpose} from {url}: {cause}"))
     });
     futures::future::join_all(checks).await.into_iter().flatten().collect()
 }

@@ -3,10 +3,12 @@
 //! probe the stores, and one of them uploads while the leader cannot.
 
 mod failover;
+mod parts;
+pub(super) mod recheck;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
-use backup::{BackupId, ListedLocation, Step, Uploaded, Uploader};
+use backup::{BackupId, Inventory, ListedLocation, Step, Store, Uploaded, Uploader};
 use bucket::{Bucket, Credentials};
 use host::UploadReport;
 use host::problem::ProblemCode;
@@ -18,6 +20,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
+use self::parts::{PAUSE_MAX, Parts, time_for};
 use super::{
     POLL_INTERVAL,
     dirs::BackupDirs,
@@ -33,8 +36,6 @@ use crate::{
     progress::ProgressSender,
 };
 
-/// The pause after a failure doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The interval at which an idle store is listed again, or probed by a follower agent.
 const RECHECK: Duration = Duration::from_secs(60 * 60);
 /// The interval at which cached manifests are read again.
@@ -93,6 +94,10 @@ struct Setup {
 
 impl Task {
     async fn run(self) {
+        tokio::join!(Box::pin(self.keep_serving()), recheck::monitor(&self.cluster, &self.url));
+    }
+
+    async fn keep_serving(&self) {
         loop {
             if let Err(why) = self.serve().await {
                 self.publish(UploadReport {
@@ -157,16 +162,16 @@ impl Task {
         duty: &watch::Receiver<bool>,
     ) -> Result<(), BackupError> {
         let (cluster, desired) = (&self.cluster, &setup.dirs.spec);
-        let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
-        let checkpoint = cluster.host.settings.state_dir.join(name);
         let store = remote::store(&setup.dirs, bucket);
         let rules = setup.term.map(|_| desired.clone());
-        let mut uploader = Uploader::new(store.clone(), rules, checkpoint);
+        let mut uploader = Box::new(Uploader::new(store.clone(), rules, self.checkpoint()));
         let (mut pause, mut due) = (None, Instant::now());
         let (mut listed, mut reread) = ((due, (None, 0)), due);
         let (mut checked, mut reach) = ((due, setup.dirs.clone()), Reach::default());
         // A stand-in finishes its transfer, so that no object is left without its manifest.
-        let mut is_sending = false;
+        let (mut is_sending, mut parts) = (false, Parts::default());
+        // A part may bring the next step forward to this time.
+        let mut earliest = due;
         while self.is_current(setup, &mut checked).await && (is_sending || *duty.borrow()) {
             let checks = *cluster.backups.store_checks.lock();
             let (started, record) =
@@ -181,9 +186,12 @@ impl Task {
                 uploader.refresh();
                 listed = (started, record);
                 due = if pause.is_some() { started } else { due };
+                parts.retry_now();
             }
             if started < due {
-                sleep(POLL_INTERVAL.min(due - started)).await;
+                if parts.wait(POLL_INTERVAL.min(due - started)).await? {
+                    due = earliest;
+                }
                 continue;
             }
             let (until_ms, revision) = {
@@ -191,30 +199,40 @@ impl Task {
                 (recorded.until_ms, recorded.revision)
             };
             let (dirs, now_s) = (checked.1.stores.clone(), cluster.now_ms() / 1000);
-            let work = remote::blocking(move || {
-                let step = uploader.step(&dirs, now_s);
-                let inventory = uploader.inventory().filter(|_| step.is_ok());
-                Ok((step, inventory, uploader.uploaded(), uploader))
-            });
             let (step, inventory, has);
             (step, inventory, has, uploader) =
-                timeout(STEP_MAX, work).await.map_err(|_elapsed| Transient::UploadHangs)??;
+                Box::pin(run_step(uploader, &mut parts, dirs, now_s, desired.rate)).await?;
+            if step.is_ok()
+                && parts.is_due()
+                && (uploader.is_sending() || *duty.borrow())
+                && let Some(job) = uploader.next_part()
+            {
+                parts.start(job, now_s);
+            }
             pause =
                 step.is_err().then(|| base::Backoff::new(POLL_INTERVAL, PAUSE_MAX).after(pause));
             due = match &step {
                 Ok(step) => started + least_time(*step, desired.rate),
                 Err(_) => Instant::now() + pause.unwrap_or(POLL_INTERVAL),
             };
+            earliest = step.as_ref().map_or(due, |it| started + time_for(it.bytes, desired.rate));
             self.publish_listing(
                 inventory.map(|inventory| ListedLocation { store: store.clone(), inventory }),
             );
-            is_sending = step.is_ok() && has.progress.is_some();
             let has_all = |it: BackupId| it.epoch >= checked.1.epoch && it.revision >= revision;
             let is_complete = step.is_ok() && has.restorable_to.is_some_and(has_all);
             let report = reach.report(has, until_ms.filter(|_| is_complete));
-            self.publish(UploadReport { failure: step.err().map(|it| it.to_string()), ..report });
+            let failure = step.err().map(|it| it.to_string()).or_else(|| parts.failure());
+            is_sending = failure.is_none() && uploader.is_sending();
+            let warning = parts.warning().or(report.warning);
+            self.publish(UploadReport { failure, warning, ..report });
         }
         Ok(())
+    }
+
+    fn checkpoint(&self) -> PathBuf {
+        let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
+        self.cluster.host.settings.state_dir.join(name)
     }
 
     /// Whether the setup still applies. Updates the time of the next full check, and the usable directories.
@@ -256,6 +274,32 @@ impl Task {
     }
 }
 
+/// Passes a finished part to the uploader, and runs one step.
+async fn run_step(
+    mut uploader: Box<Uploader>,
+    parts: &mut Parts,
+    dirs: Vec<Store>,
+    now_s: u64,
+    rate: Option<u64>,
+) -> Result<(io::Result<Step>, Option<Inventory>, Uploaded, Box<Uploader>), BackupError> {
+    let outcome = parts.take_outcome().await?;
+    let work = remote::blocking(move || {
+        let part = outcome.map(|it| uploader.finish_part(it));
+        let step = uploader.step_without_part(&dirs, now_s);
+        let inventory = uploader.inventory().filter(|_| step.is_ok());
+        Ok((part, step, inventory, uploader.uploaded(), uploader))
+    });
+    let (part, step, inventory, has, uploader) =
+        timeout(STEP_MAX, work).await.map_err(|_elapsed| Transient::UploadHangs)??;
+    if let Some(sent) = part {
+        parts.note_part(sent, rate);
+    }
+    if let Ok(step) = &step {
+        parts.note_deltas(step.bytes, uploader.has_backup_to_send());
+    }
+    Ok((step, inventory, has, uploader))
+}
+
 /// Tracks the time before which all writes are in the store.
 #[derive(Default)]
 struct Reach {
@@ -287,8 +331,7 @@ impl Reach {
 
 /// The minimum time from the start of one step to the start of the next.
 fn least_time(step: Step, rate: Option<u64>) -> Duration {
-    let limited =
-        rate.map_or(Duration::ZERO, |rate| Duration::from_millis(step.bytes * 1000 / rate));
+    let limited = time_for(step.bytes, rate);
     if step.has_more { limited } else { limited.max(POLL_INTERVAL) }
 }
 

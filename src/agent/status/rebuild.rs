@@ -180,6 +180,9 @@ impl<'a> Evidence<'a> {
         let (mut complete, mut causes) = (Vec::new(), Vec::new());
         for to in all {
             match self.current(&to) {
+                Some(kit) if self.lacks_deltas(&kit.location) => {
+                    causes.push(format!("{to} lacks some deltas after its latest backup"));
+                }
                 Some(kit) if self.has_backup(&kit.location) => {
                     let at = UNIX_EPOCH + Duration::from_millis(kit.checked_ms);
                     complete
@@ -226,6 +229,12 @@ impl<'a> Evidence<'a> {
     fn current(&self, destination: &str) -> Option<&KitReport> {
         let mut there = self.kits.iter().filter(|it| it.1 == destination).map(|it| it.2);
         there.find(|kit| kit.stamp.as_ref() == Some(&self.stamp))
+    }
+
+    /// Applies only to object stores. A gap in a directory has its own warning.
+    fn lacks_deltas(&self, location: &str) -> bool {
+        let mut there = self.listings.iter().filter(|it| it.store.dir().as_os_str() == location);
+        !self.spec.stores.is_empty() && there.any(|it| it.inventory.gap_after().is_some())
     }
 
     fn has_backup(&self, location: &str) -> bool {

@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// Reads the size of a file directly, because a listing may be stale.
-    pub(super) fn file_size(&self, name: &str) -> io::Result<Option<u64>> {
+    pub(crate) fn file_size(&self, name: &str) -> io::Result<Option<u64>> {
         if_found(match &self.bucket {
             Some(bucket) => bucket.objects().size(&bucket.key(name)),
             None => self.disk.open(&self.path(name)?, Open::Read).and_then(|file| file.len()),

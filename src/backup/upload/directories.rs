@@ -5,10 +5,15 @@ use std::{
     collections::BTreeMap,
     io::{self, ErrorKind},
     path::PathBuf,
-    sync::mpsc::{RecvTimeoutError, sync_channel},
+    sync::{
+        Arc,
+        mpsc::{RecvTimeoutError, sync_channel},
+    },
     thread::JoinHandle,
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     id::BackupId,
@@ -24,17 +29,19 @@ const FACTOR_MAX: u32 = 16;
 /// A directory with its file listing.
 pub(super) type Listed<'a> = (&'a Store, BTreeMap<String, u64>);
 
+/// The last call that timed out in each directory, and the factor for its timeouts.
+type LateCalls = BTreeMap<PathBuf, (JoinHandle<()>, u32)>;
+
 /// Runs each call on its own thread. A directory gets no new call while an earlier one hangs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Directories {
     limit: Duration,
-    /// The last call that timed out in each directory, and the factor for its timeouts.
-    late: BTreeMap<PathBuf, (JoinHandle<()>, u32)>,
+    late: Arc<Mutex<LateCalls>>,
 }
 
 impl Directories {
-    pub(super) const fn new(limit: Duration) -> Self {
-        Self { limit, late: BTreeMap::new() }
+    pub(super) fn new(limit: Duration) -> Self {
+        Self { limit, late: Arc::default() }
     }
 
     /// Runs `work`, which reads about `bytes` from `dir`.
@@ -51,7 +58,7 @@ impl Directories {
         if self.is_hung(dir) {
             return Err(timed_out());
         }
-        let factor = self.late.get(dir.dir()).map_or(1, |(_, factor)| *factor);
+        let factor = self.late.lock().get(dir.dir()).map_or(1, |(_, factor)| *factor);
         let limit = (self.limit + Duration::from_secs(bytes / BYTES_A_SECOND)) * factor;
         let ((sender, result), owned) = (sync_channel(1), dir.clone());
         let builder = std::thread::Builder::new().name("upload-read".to_owned());
@@ -59,7 +66,7 @@ impl Directories {
         match result.recv_timeout(limit) {
             Ok(result) => result,
             Err(RecvTimeoutError::Timeout) => {
-                self.late.insert(dir.dir().to_owned(), (thread, FACTOR_MAX.min(2 * factor)));
+                self.late.lock().insert(dir.dir().to_owned(), (thread, FACTOR_MAX.min(2 * factor)));
                 Err(timed_out())
             }
             Err(RecvTimeoutError::Disconnected) => {
@@ -95,11 +102,12 @@ impl Directories {
     }
 
     pub(super) fn is_hung(&self, dir: &Store) -> bool {
-        self.late.get(dir.dir()).is_some_and(|(thread, _)| !thread.is_finished())
+        self.late.lock().get(dir.dir()).is_some_and(|(thread, _)| !thread.is_finished())
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        let (dir, _) = self.late.iter().find(|(_, (thread, _))| !thread.is_finished())?;
+        let late = self.late.lock();
+        let (dir, _) = late.iter().find(|(_, (thread, _))| !thread.is_finished())?;
         Some(format!("uploads skip {} until it responds. Check its disk or mount", dir.display()))
     }
 }

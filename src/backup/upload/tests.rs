@@ -15,7 +15,7 @@ use wire::mvccpb::Event;
 
 use super::*;
 use crate::{
-    Content, History, Keyring,
+    Content, History, Keyring, ListedLocation, Verified,
     fixture::{self, recorded},
     generate_key,
 };
@@ -466,5 +466,46 @@ fn unreadable_files_are_sent_from_another_directory() {
         let (mut uploader, dirs) = (host.uploader(), [bad, host.dir.clone()]);
         assert!((0..20).any(|_| uploader.step(&dirs, 1).is_ok_and(|step| !step.has_more)));
         host.assert_restores(&host.first);
+    }
+}
+
+#[test]
+fn deltas_are_sent_and_nothing_is_pruned_while_a_part_is_outstanding() {
+    let host = Host::new(12, 3);
+    let mut uploader = host.uploader();
+    host.upload(&mut uploader).unwrap();
+    let second = host.back_up(8);
+    uploader.step_without_part(std::slice::from_ref(&host.dir), 1).unwrap();
+    let job = uploader.next_part().unwrap();
+
+    let later = Host { memory: host.memory.clone(), ..Host::new(200, 1) };
+    later.upload(&mut uploader).unwrap();
+    later.assert_restores(&later.first);
+    assert_eq!((uploader.uploaded().backup, host.count("delete")), (Some(host.first.id), 0));
+
+    uploader.finish_part(job.run(1)).unwrap();
+    host.upload(&mut uploader).unwrap();
+    host.assert_restores(&second);
+}
+
+#[test]
+fn a_deleted_delta_is_found_in_a_store_of_any_size_but_a_stale_listing_is_no_loss() {
+    for old in [0, 3000] {
+        let host = Host::new(12, 3);
+        let mut uploader = host.uploader();
+        host.upload(&mut uploader).unwrap();
+        let mut inventory = uploader.inventory().unwrap();
+        let middle = inventory.deltas[1].0;
+        let earlier = DeltaId { end: BackupId { epoch: 0, ..middle.end }, ..middle };
+        inventory.deltas.splice(..0, vec![(earlier, 1); old]);
+        let cached = ListedLocation { store: host.remote(), inventory };
+        host.state().stale = Some(BTreeMap::new());
+        assert_eq!((cached.lost_deltas().unwrap(), cached.inventory.gap_after()), (vec![], None));
+
+        host.state().stale = None;
+        host.remote().remove_delta(middle).unwrap();
+        assert_eq!(cached.lost_deltas().unwrap(), [middle]);
+        let listed = ListedLocation::list(host.remote()).unwrap();
+        assert_eq!(listed.inventory.gap_after(), Some(middle.after));
     }
 }

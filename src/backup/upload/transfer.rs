@@ -130,14 +130,14 @@ impl Transfer {
     }
 
     pub(super) fn progress(&self) -> String {
-        let (id, total) = (self.manifest.id, self.manifest.stored.bytes);
+        let total = self.manifest.stored.bytes;
         let (bytes, what) = match &self.phase {
             Phase::New | Phase::Abandoned => (0, "sent"),
             Phase::Sending(started) => (total.min(started.parts.len() as u64 * PART_BYTES), "sent"),
             Phase::ReadingBack(read) => (read.bytes, "read back"),
             Phase::Done => (total, "read back"),
         };
-        format!("{id}: {} of {} {what}", shown_bytes(bytes), shown_bytes(total))
+        progress(&self.manifest, bytes, what)
     }
 
     /// Sends or reads back one part. Returns the bytes transferred.
@@ -269,6 +269,15 @@ impl Transfer {
         self.bucket.objects().abort_upload(&started.key, &started.upload).unwrap_or_default();
         if_found(self.to.disk.remove_file(&self.checkpoint)).map(drop)
     }
+}
+
+pub(super) fn progress(manifest: &Manifest, bytes: u64, what: &str) -> String {
+    format!(
+        "{}: {} of {} {what}",
+        manifest.id,
+        shown_bytes(bytes),
+        shown_bytes(manifest.stored.bytes)
+    )
 }
 
 /// Reads the part at offset `at` of a file in `dir` that has `total` bytes.

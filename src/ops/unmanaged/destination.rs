@@ -109,12 +109,31 @@ impl WriterState {
         let id = local.put(snapshot, draft, &self.name)?.id;
         if !store.is_local() {
             let mut uploader = Uploader::new(store.clone(), None, self.checkpoint.clone());
-            while uploader.step(std::slice::from_ref(local), id.at_s)?.has_more {}
+            upload(&mut uploader, local, id.at_s)?;
         }
         let stored = store.find(id)?.and_then(|it| it.whole().cloned());
         stored.ok_or_else(|| {
             io::Error::other("the backup is missing or incomplete after it was written")
         })
+    }
+}
+
+/// Retries a part that times out, because each attempt allows a slow link more time.
+fn upload(uploader: &mut Uploader, from: &Store, now_s: u64) -> io::Result<()> {
+    const RETRIES_MAX: u32 = 4;
+    let mut retries = 0;
+    loop {
+        match uploader.step(std::slice::from_ref(from), now_s) {
+            Ok(step) if step.has_more => retries = 0,
+            Err(error)
+                if error.kind() == io::ErrorKind::TimedOut
+                    && uploader.is_sending()
+                    && retries < RETRIES_MAX =>
+            {
+                retries += 1;
+            }
+            last => return last.map(drop),
+        }
     }
 }
 

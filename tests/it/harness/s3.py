@@ -13,6 +13,7 @@ Those that can be read are files in FOLDER/old.
 import base64
 import datetime
 import functools
+import io
 import ipaddress
 import json
 import pathlib
@@ -97,7 +98,7 @@ def serve_old(request, call):
             print(call, request.path, file=calls)
         answer = Response(file.read_bytes(), headers={"ETag": '"old"', "Last-Modified": "Wed, 01 Jan 2020 00:00:00 GMT"})
         return answer.make_conditional(request, accept_ranges=True, complete_length=file.stat().st_size)
-    if call != "list" or not prefix or prefix.endswith("/kits/"):
+    if call != "list" or not prefix or not prefix.endswith("/") or prefix.endswith("/kits/"):
         return None
     start = int(request.args.get("continuation-token", 0))
     if start >= len(old_objects()):
@@ -137,6 +138,8 @@ def serve(request):
         return refusal(request, 403, "InvalidObjectState")
     if (folder / "old/listing").exists() and (answer := serve_old(request, call)):
         return answer
+    # A slow upload must not hold the lock.
+    request.environ["wsgi.input"] = io.BytesIO(request.get_data())
     with turn, open(folder / "calls", "a") as calls:
         if fault(request) == "write-once" and changes_object(request):
             return refusal(request, 409, "ObjectLockedByBucketPolicy")

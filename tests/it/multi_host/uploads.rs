@@ -9,12 +9,15 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
-use super::SOON;
+use super::{SOON, disaster::ask};
 use crate::harness::{
-    hosts::{Hosts, Profile, joined},
+    hosts::{Hosts, OPERATOR, Profile, joined},
+    netns,
     oracle::Kind,
+    phrases,
     s3::{S3, SECRET},
     wait,
 };
@@ -128,6 +131,63 @@ fn soak_a_backup_is_taken_while_a_refill_waits_for_the_store() -> Result<()> {
     let output = joined(create)?;
     ensure!(output.code == 0, "{output:?}");
     wait::until_blocking(SOON, "the refill", || fs::metadata(dir.join(&lost))).map(drop)
+}
+
+#[test]
+fn soak_deltas_pass_a_stalled_or_slow_backup_which_still_completes() -> Result<()> {
+    let hosts = Hosts::new(Profile { hosts: 1, ..Profile::of(Kind::Real36) })?;
+    let s3 =
+        joined(hosts.network.on(OPERATOR, || S3::with_scheme("https", &netns::address(OPERATOR))))?;
+    let (ca, keys) =
+        (hosts.install_secret(s3.file("cert.pem"))?, fs::read_to_string(s3.credentials())?);
+    fs::write(s3.credentials(), format!("{keys}AWS_CA_BUNDLE={ca}\n"))?;
+    hosts.install_secret(s3.credentials())?;
+    hosts.set(&format!(
+        "[backup]\nto = ['/var/backups/etcd', 's3://one']\ncredentials-file = '{CREDENTIALS}'"
+    ))?;
+    hosts.apply()?;
+    hosts.succeed(&["backup", "create"])?;
+    ask(&hosts, 15, async |client| {
+        let (mut value, mut random) = (vec![0_u8; 1 << 20], StdRng::seed_from_u64(1));
+        for key in 1..10_u8 {
+            random.fill(&mut value[..]);
+            client.put(vec![key], value.clone()).await?;
+        }
+        Ok(())
+    })?;
+    upload_delay(&hosts, &s3)?;
+    let has_stalled = || {
+        anyhow::Ok(
+            hosts.status_of(15)?["warnings"].to_string().contains(phrases::backup::UPLOAD_STALLED),
+        )
+    };
+    // Returns the number of deltas that arrive while the first part is outstanding.
+    let write_until = |is_over: &dyn Fn() -> Result<bool>| {
+        let (started, mut deltas) = (Instant::now(), 0);
+        while !is_over()? {
+            ensure!(started.elapsed() < 3 * SOON, "the part is still outstanding");
+            println!("delay: {:?}", upload_delay(&hosts, &s3)?);
+            let progress = hosts.status_of(15)?["backup"]["uploads"][0]["progress"].to_string();
+            deltas += u32::from(progress.contains(": 0 B"));
+        }
+        anyhow::Ok(deltas)
+    };
+
+    s3.fail("hang part 1")?;
+    let create = hosts.run_in_background(&["backup", "create"]);
+    ensure!(write_until(&has_stalled)? >= 3);
+    s3.fail("")?;
+    let output = joined(create)?;
+    ensure!(output.code == 0, "{output:?}");
+
+    // A part now takes longer than a stall may last.
+    hosts.shell(15, "/sbin/tc qdisc add dev eth0 root tbf rate 2mbit burst 16k latency 100ms")?;
+    let create = hosts.run_in_background(&["backup", "create"]);
+    ensure!(write_until(&|| Ok(create.is_finished() || has_stalled()?))? >= 3);
+    ensure!(!has_stalled()?, "a slow upload was taken for a stalled one");
+    let output = joined(create)?;
+    ensure!(output.code == 0, "{output:?}");
+    Ok(())
 }
 
 /// Adds 35 days of hourly backups and of deltas every 10 s to the bucket. Returns the first backup.

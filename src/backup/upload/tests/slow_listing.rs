@@ -110,6 +110,6 @@ fn a_listing_reads_only_the_latest_and_the_changed_manifests() {
 #[test]
 fn an_inventory_takes_one_listing() {
     let host = Host::new(12, 3);
-    crate::ListedLocation::list(host.remote()).unwrap();
+    ListedLocation::list(host.remote()).unwrap();
     assert_eq!(host.count("list"), 1);
 }

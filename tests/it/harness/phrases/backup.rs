@@ -121,3 +121,7 @@ pub(crate) fn skipped_key(key: impl Display) -> String {
 pub(crate) fn and_more(count: impl Display) -> String {
     format!(" and {count} more")
 }
+
+pub(crate) const LACKS_DELTAS: &str = "it lacks deltas after revision";
+pub(crate) const UPLOAD_STALLED: &str = "has stalled and is being retried";
+pub(crate) const REBUILD_POSSIBLE: &str = "can be rebuilt from";

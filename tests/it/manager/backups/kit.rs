@@ -4,10 +4,40 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 
-use super::{SOON, encrypted::keygen, object_stores::status_has};
-use crate::harness::{manager::Managed, s3::S3, wait};
+use super::{
+    SOON,
+    encrypted::keygen,
+    object_stores::{delete_deltas, status_has},
+};
+use crate::harness::{manager::Managed, phrases, s3::S3, wait};
 
 const REBUILD: &str = "/backup/rebuild";
+
+/// `doctor` notices the loss at once, and `status` without its help.
+fn lose_a_delta(managed: &Managed, s3: &S3) -> Result<()> {
+    managed.ended(&["ctl", "put", "k", "v"], 0)?;
+    for (uploads, asks_doctor) in [(1, true), (2, false)] {
+        wait::until_blocking(SOON, "the delta is uploaded", || {
+            let is_upload = |it: &&str| it.starts_with("put") && it.contains(".delta.");
+            ensure!(s3.calls()?.lines().filter(is_upload).count() >= uploads);
+            anyhow::Ok(())
+        })?;
+        status_has(managed, REBUILD, r#""ready":true"#)?;
+        let claim = phrases::backup::REBUILD_POSSIBLE;
+        ensure!(managed.ended(&["doctor", "--output", "json"], 0)?.contains(claim));
+        s3.fail("deny put")?;
+        delete_deltas(s3, "s3://one")?;
+        if asks_doctor {
+            let findings = managed.ended(&["doctor", "--output", "json"], 0)?;
+            ensure!(!findings.contains(claim), "{findings}");
+        }
+        wait::until_blocking(3 * SOON, "status notices", || {
+            status_has(managed, REBUILD, r#""ready":false"#)
+        })?;
+        s3.fail("")?;
+    }
+    status_has(managed, REBUILD, r#""ready":true"#)
+}
 
 #[test]
 fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<()> {
@@ -17,7 +47,7 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
     let spec = format!(
         "[tls]\nmode = 'managed'\nrenew = true\n[backup]\nto = ['backups', 's3://one']\n\
          credentials-file = '{credentials}'\nkey-file = 'hosts.key'\nrecipients = '{offline}'\n\
-         include-ca = true\n"
+         include-ca = true\ndelta-every = '1s'\n"
     );
     managed.write_spec(&spec)?;
     managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
@@ -58,6 +88,8 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
     let findings = managed.ended(&["doctor", "--output", "json"], 0)?;
     ensure!(findings.contains("from s3://one: "), "{findings}");
     s3.fail("")?;
+
+    lose_a_delta(&managed, &s3)?;
 
     // A directory next to the data does not count.
     managed.write_spec(&spec.replace(", 's3://one'", ""))?;

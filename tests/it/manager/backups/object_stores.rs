@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use bucket::{Bucket, Credentials, Variables};
 use disk::RealDisk;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
@@ -50,6 +51,19 @@ pub(super) fn status_has(managed: &Managed, pointer: &str, words: &str) -> Resul
     })
 }
 
+/// Deletes all deltas, as another user of the bucket might.
+pub(super) fn delete_deltas(s3: &S3, url: &str) -> Result<()> {
+    let (url, file) = (url.parse().map_err(anyhow::Error::msg)?, s3.credentials());
+    let keys = Credentials::load(&url, &RealDisk, Some(file.as_ref()), &Variables::default())?;
+    let root = Bucket::open(&url, &keys)?;
+    for dir in root.list()?.dirs.iter().map(|name| root.join(name)) {
+        for name in dir.list()?.objects.keys().filter(|it| it.contains(".delta.")) {
+            dir.objects().delete(&dir.key(name))?;
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     let (s3, old, mut new) = (S3::start("127.0.0.1")?, Managed::new(1, "")?, Managed::new(1, "")?);
@@ -63,6 +77,10 @@ fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     let copies = list(&old)?.into_iter().filter(|it| it["keys"] == 5 && it["verified_ms"].is_u64());
     ensure!(copies.filter(|it| it["folder"].to_string().contains("s3://one/etcd/it-")).count() > 0);
     put(&old, 5..9)?;
+    reaches(&old, "s3://one/etcd", 10)?;
+    delete_deltas(&s3, "s3://one/etcd")?;
+    let findings = old.run(&["doctor", "--output", "json"])?.out;
+    ensure!(findings.contains(phrases::backup::LACKS_DELTAS), "{findings}");
     reaches(&old, "s3://one/etcd", 10)?;
     drop(old);
     ensure!(!s3.calls()?.lines().any(|it| it.starts_with("put") && it.ends_with(".zst")));
