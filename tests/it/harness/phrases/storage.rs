@@ -34,4 +34,4 @@ pub(crate) fn ballast_deleted(size: impl Display) -> String {
     format!("deleted its ballast file of {size}")
 }
 
-pub(crate) const HISTORY_LOST: &str = "can no longer read or watch revisions 1 to ";
+pub(crate) const HISTORY_LOST: &str = "can no longer read or watch revisions";
