@@ -88,7 +88,7 @@ pub use store::{
     Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, all_stores_in, cluster_of, stores_at,
     stores_below, stores_in,
 };
-pub use upload::{Step, Uploaded, Uploader};
+pub use upload::{PartJob, PartOutcome, Step, Uploaded, Uploader};
 pub use usage::{
     KeyUsage, RevisionGap, UsageCounts, UsageOrder, UsagePeriod, UsageQuery, UsageRow,
     snapshot_usage,
