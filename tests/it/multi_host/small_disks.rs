@@ -17,14 +17,22 @@ use crate::harness::{
 };
 
 const DATABASE_MB: u64 = 10;
-/// The WAL with its spare segment and the agent's state, the fixed reserve, and ten databases.
-const DISK_MB: u64 = 140 + 470 + 10 * DATABASE_MB;
+/// The fixed part of the budget.
+const RESERVE: u64 = 448 << 20;
 const BACKUPS: u32 = 50;
 
 fn backups_fit(server: Kind, has_bucket: bool) -> Result<()> {
-    let mut hosts = Hosts::with_auth(Profile { disk_mb: Some(DISK_MB), ..Profile::of(server) })?;
+    let mut hosts = Hosts::with_auth(Profile { disk_mb: Some(1000), ..Profile::of(server) })?;
     let s3 = has_bucket.then(|| hosts.add_bucket()).transpose()?;
+    // The servers allocate their logs differently, so the rest of the disk is measured out now.
+    for host in &hosts.numbers {
+        let excess = hosts.free_bytes(*host)? - RESERVE - 10 * DATABASE_MB * 1_000_000;
+        hosts.shell(*host, &format!("fallocate -l {excess} /var/filler"))?;
+    }
     hosts.fill("/app/", DATABASE_MB)?;
+    // The budget ignores the filler for two minutes.
+    #[expect(clippy::disallowed_methods, reason = "nothing shows that this time has passed")]
+    std::thread::sleep(Duration::from_secs(120));
     hosts.set("[backup]\nevery = '3s'\nkeep-hourly = 60\nkeep-deltas = '7d'")?;
     hosts.apply()?;
     hosts.succeed(&["backup", "create"])?;
