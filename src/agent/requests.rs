@@ -165,7 +165,7 @@ impl RequestRouter {
         let loaded = load_draft(&self.cluster, source, text)?;
         backups::check(&self.cluster, &loaded.spec, true).await.map_err(SpecRefusal::Backups)?;
         let version = moved_nodes::check(&self.cluster, &loaded).await?;
-        Ok(self.cluster.control.all_understand(version).await?)
+        Ok(self.cluster.control.all_understand_soon(version).await?)
     }
 
     /// Handles a dry run of `adopt`.

@@ -56,7 +56,7 @@ pub(super) async fn plan(
     }
     let version = moved_nodes::check(cluster, &loaded).await;
     let version = version.map_err(precondition)?;
-    let known = cluster.control.all_understand(version).await;
+    let known = cluster.control.all_understand_soon(version).await;
     known.map_err(precondition)?;
     let goal = Goal::Converge(ApplyOptions::default());
     let (mut plan, observation) = plan_draft(cluster, &goal, &loaded, asks_programs).await;

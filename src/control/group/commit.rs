@@ -163,6 +163,14 @@ impl Control {
         let hosts = self.state().group.lacking(version);
         if hosts.is_empty() { Ok(()) } else { Err(ControlError::NotYet { hosts }) }
     }
+
+    /// Like [`Self::all_understand`], but gives an agent that was just upgraded time to announce it.
+    pub async fn all_understand_soon(&self, version: u32) -> Result<(), ControlError> {
+        let mut states = self.watch();
+        let announced = states.wait_for(|state| state.group.understands(version));
+        drop(tokio::time::timeout(ANNOUNCE_MAX / 2, announced).await);
+        self.all_understand(version).await
+    }
 }
 
 /// Removes a proposal's waiter however the commit ends. If the caller is canceled and raft drops the proposal, nothing else
