@@ -274,7 +274,10 @@ impl<'a> Job<'a> {
         let (source, file) =
             if found.is_ok() { self.read(source, reporter)? } else { (source, None) };
         if is_backup && matches!(found, Ok(Some(_))) {
-            found = may_begin(agent, source.bytes(), has_v2, Some(arguments)).await.map(Some);
+            // The agents count three copies. In a dry run, the fourth is not on their disk yet.
+            let fourth = if arguments.dry_run { source.bytes() / 3 } else { 0 };
+            found =
+                may_begin(agent, source.bytes() + fourth, has_v2, Some(arguments)).await.map(Some);
         }
         if let (RestoreSource::Backup(point), None, Some(lineage)) =
             (&source, &arguments.source.from, &lineage)

@@ -27,12 +27,12 @@ pub(crate) async fn stage(
         if is_configured {
             host.desired.permits_backup(&directory).map_err(BackupError::not_allowed)?;
         }
-        let disk = &*host.settings.disk;
+        let disk = &backup::WatchedDisk::new(host.settings.disk.clone(), host::RECOVERY_RESERVE);
         let write = || {
             if request.offset == 0 {
                 disk.create_dir_all(&directory)?;
                 remove_earlier(disk, &directory, &prefix)?;
-                backup::require_free_space(disk, &directory, request.total_bytes)?;
+                disk.left_after(&directory, request.total_bytes)?;
             }
             if request.total_bytes == 0 {
                 return Ok(());

@@ -216,6 +216,8 @@ pub(crate) fn obstacles(
             // Only a restore knows the size of its image, which each host must store.
             let least = RECOVERY_RESERVE + if request.restores() { image_bytes } else { 0 };
             let advice = match free {
+                // The command asks again when it knows the size.
+                _ if request.restores() && image_bytes == 0 => return None,
                 _ if free < least => "",
                 _ if free < estimate && !skips_estimate => {
                     " (an estimate; to try anyway, pass --skip-space-check)"

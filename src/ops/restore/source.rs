@@ -365,10 +365,8 @@ pub(super) fn rehearse(
 fn watched_disk(spec: &ClusterSpec, environment: &Environment) -> WatchedDisk {
     /// No member of the cluster runs on a workstation.
     const WORKSTATION_RESERVE: u64 = 16 << 20;
-    if is_workstation(spec) {
-        return WatchedDisk::new(environment.disk.clone(), WORKSTATION_RESERVE);
-    }
-    environment.watched_disk()
+    let reserve = if is_workstation(spec) { WORKSTATION_RESERVE } else { host::RECOVERY_RESERVE };
+    WatchedDisk::new(environment.disk.clone(), reserve)
 }
 
 /// Returns a path in `dir`, if that has room for `bytes`.

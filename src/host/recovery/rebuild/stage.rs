@@ -60,7 +60,14 @@ pub(crate) async fn stage(
     let built =
         Box::pin(build(host, name, rebuild.clone(), attempt, choice, desired, cache.clone()));
     if member != choice.seed || image.is_none_or(|image| !image.is_unverified) {
-        return built.await;
+        let built = built.await;
+        let is_full =
+            matches!(&built, Err(RecoveryError::Io(it)) if it.kind() == io::ErrorKind::StorageFull);
+        if is_full && member != choice.seed {
+            // If the node is left out, it needs this space to join as a new member.
+            RealDisk.remove_file(&rebuild.image).unwrap_or_default();
+        }
+        return built;
     }
     let verified = verify(host, name, &rebuild, attempt, cache);
     // Every member of this host may be built at the same time.
