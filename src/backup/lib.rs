@@ -77,7 +77,7 @@ pub use packed_delta::PackedDelta;
 pub use polled::PolledDirectory;
 pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys, snapshot_keys};
-pub use retention::{Candidate, Evaluated, RetentionVerdict, evaluate, expired_before};
+pub use retention::{Candidate, Evaluated, RetentionVerdict, evaluate, expired_before, expiring};
 pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{
     SavedDir, SnapshotFacts, contradicts, copy_as_snapshot, inspect_dir, read_saved_file,

@@ -8,7 +8,13 @@ use std::{
 
 use spec::{BackupSpec, Retention};
 
-use crate::{chain::restorable_to, delta::DeltaId, id::BackupId, store::Backup};
+use crate::{
+    chain::restorable_to,
+    delta::DeltaId,
+    id::BackupId,
+    inventory::{FileId, Inventory},
+    store::Backup,
+};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
@@ -99,6 +105,26 @@ pub fn evaluate(
         reasons.filter(|it| **it == TOO_LARGE).for_each(|it| *it = TOO_LARGE_LOCALLY);
     }
     Evaluated { backups, deltas }
+}
+
+/// All files that these rules delete. Deleted deltas can release their base, so this repeats
+/// [`evaluate`] as the agents do.
+#[must_use]
+pub fn expiring(files: &Inventory, rules: &BackupSpec, now_s: u64) -> BTreeSet<FileId> {
+    let (mut backups, mut deltas, mut gone) =
+        (files.backups.clone(), files.deltas.clone(), BTreeSet::new());
+    loop {
+        let (evaluated, known) = (evaluate(&backups, &deltas, rules, now_s), gone.len());
+        let deleted =
+            evaluated.backups.iter().filter(|it| matches!(it.1, RetentionVerdict::Delete(_)));
+        gone.extend(deleted.map(|(it, _)| FileId::Backup(it.id)));
+        gone.extend(evaluated.deltas.iter().map(|(id, _)| FileId::Delta(*id)));
+        if gone.len() == known {
+            return gone;
+        }
+        backups.retain(|it| !gone.contains(&FileId::Backup(it.id)));
+        deltas.retain(|(id, _)| !gone.contains(&FileId::Delta(*id)));
+    }
 }
 
 /// The backups that are kept for their own sake, rather than as the point of an hour or a day.

@@ -378,7 +378,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Backup, "max-local-bytes", BACKUP_BYTES, "none",
         "Like `max-bytes`, but only for the directories in `to`. Object stores keep their backups."),
     key(Table::Backup, "fit-disk", Kind::Switch, "`false`",
-        "Whether a host deletes older backups when their disk has no room for the next backup or a restore. Copies that are also off the host go first. See docs/reference/disk-budget.md."),
+        "Whether a host deletes older backups when their disk has no space for the next backup or a restore. Copies that are also off the host go first. See docs/reference/disk-budget.md."),
     key(Table::Space, "auto", Kind::Switch, "`false`",
         "Whether the agents manage disk space: they defragment members, clear an exhausted space quota and keep a ballast file. See docs/reference/space.md."),
     key(Table::Space, "compact-percent", PERCENT, "none",

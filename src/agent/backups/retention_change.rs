@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use backup::{Inventory, ListedLocation, RetentionVerdict, evaluate};
+use backup::{FileId, Inventory, ListedLocation, expiring};
 use plan::view::Risk;
 use spec::{BackupSpec, ClusterSpec};
 use wire::agentpb::StoreListing;
@@ -55,13 +55,11 @@ pub(crate) async fn retention_risks(
 
 /// Describes what the second rules delete and the first ones keep.
 fn losses(files: &Inventory, rules: &[BackupSpec; 2], now_s: u64) -> Option<String> {
-    let [old, new] = rules.each_ref().map(|it| evaluate(&files.backups, &files.deltas, it, now_s));
-    let is_kept = |verdict: &RetentionVerdict| matches!(verdict, RetentionVerdict::Keep(_));
-    let verdicts = old.backups.iter().zip(&new.backups);
-    let count = verdicts.filter(|(old, new)| is_kept(&old.1) && !is_kept(&new.1)).count();
-    let backups = format!("{count} of the {} backups", old.backups.len());
-    let expired = BTreeSet::from_iter(old.deltas.iter().map(|(id, _)| id));
-    match new.deltas.iter().rfind(|(id, _)| !expired.contains(id)) {
+    let [old, new] = rules.each_ref().map(|it| expiring(files, it, now_s));
+    let goes = |file| new.contains(&file) && !old.contains(&file);
+    let count = files.backups.iter().filter(|it| goes(FileId::Backup(it.id))).count();
+    let backups = format!("{count} of the {} backups", files.backups.len());
+    match files.deltas.iter().rfind(|(id, _)| goes(FileId::Delta(*id))) {
         Some((last, _)) => {
             let until = humantime::format_rfc3339_seconds(last.end.taken());
             Some(format!("{backups} and the deltas up to {until}"))

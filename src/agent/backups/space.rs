@@ -37,6 +37,8 @@ const SURVEY_SHORT: Duration = Duration::from_secs(10);
 const SURVEY_IDLE: Duration = Duration::from_secs(60);
 /// The pause after the other destinations were listed in vain.
 const OFF_HOST_PAUSE: Duration = Duration::from_secs(30);
+/// A destination may hold the copies that would make room, so a shorter outage loses no history.
+const OUTAGE_MIN: Duration = Duration::from_secs(10 * 60);
 /// The most events that wait for the agents' quorum.
 const EVENTS_MAX: usize = 100;
 
@@ -56,6 +58,8 @@ struct Tracked {
     due: Option<(Instant, u64, (BackupRecord, BackupSpec))>,
     /// When the other destinations were last listed in vain, and the backups at that time.
     in_vain: Option<(Instant, BackupRecord)>,
+    /// Since when the current shortage has waited for a destination that does not answer.
+    outage: Option<Instant>,
     problems: Vec<Problem>,
     forecast: Option<String>,
     outgrown: Option<BackupId>,
@@ -155,6 +159,7 @@ impl Tracked {
                 (free > budget.for_refill() + budget.backup).then(|| store.dir().to_owned()),
             );
         }
+        self.outage.take_if(|_| free >= budget.for_everything());
         let is_calm = free >= budget.for_everything() && self.problems.is_empty();
         let pause = if is_calm { SURVEY_IDLE } else { SURVEY_SHORT };
         self.due = Some((Instant::now() + pause, volume.free, inputs));
@@ -205,13 +210,22 @@ impl Tracked {
                 items.iter().filter(|(index, part)| points[*index].cost(*part) == Cost::Copy);
             let unread = Vec::from_iter(copies.flat_map(|it| off_host.unread(&points[it.0], it.1)));
             if unread.is_empty() {
+                let loses = items.iter().any(|it| points[it.0].cost(it.1) != Cost::Copy);
+                let may_wait = loses && off_host.is_incomplete && free >= budget.for_recording();
+                if may_wait && self.outage.get_or_insert_with(Instant::now).elapsed() < OUTAGE_MIN {
+                    self.in_vain = Some((Instant::now(), record(dirs)));
+                    return Ok(survey);
+                }
                 removal::remove(dirs, &survey.listings, (&points, &items), off_host, events)
                     .await?;
                 shared.space.lock().has_improved = true;
                 return volume.survey(dirs, &self.sizes).await;
             }
             drop(guard);
-            off_host.confirm(dirs, unread, budget.snapshot).await;
+            if let Some(damage) = off_host.confirm(dirs, unread, budget.snapshot).await {
+                events.push(Entry::event(damage));
+                *shared.store_checks.lock() += 1;
+            }
         }
     }
 }
@@ -258,7 +272,14 @@ fn decide(
     staged: Option<BackupId>,
     off_host: Option<&OffHost>,
 ) -> (Vec<Point>, BTreeSet<Item>) {
-    let (rules, now_s) = (dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
+    let (mut rules, now_s) = (dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
+    // On a host that has no space for the cluster's latest backup, the last ones are not the latest.
+    let own = survey.listings[0].inventory.backups.first().map(|it| it.id);
+    if record(dirs).taken.is_some_and(|(it, _)| {
+        it.id.parse().ok() > own && free < survey.budget.for_member() + it.bytes
+    }) {
+        rules.keep.last = 1;
+    }
     let listings = survey.listings.iter().enumerate();
     let mut points =
         Vec::from_iter(listings.flat_map(|(at, it)| history(at, &it.inventory, &rules, now_s)));

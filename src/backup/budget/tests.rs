@@ -130,6 +130,16 @@ fn the_forecast_follows_the_rules_and_the_usual_rate_of_writes() {
     assert_eq!(forecast("", &deltas).bytes, 3800 + 240);
 }
 
+#[test]
+fn a_base_expires_with_its_deltas() {
+    let (files, base) = (hourly(5, 100 * MIB), crate::FileId::Backup(id(0)));
+    let expires = |limit| {
+        crate::expiring(&files, &rules(&format!("keep-hourly = 0\n{limit}")), 5 * HOUR)
+            .contains(&base)
+    };
+    assert!(!expires("") && expires("max-local-bytes = '200MiB'"));
+}
+
 fn any_points() -> impl Strategy<Value = Vec<Point>> {
     let costs = [Cost::Copy, Cost::History, Cost::Unsent, Cost::Protected, Cost::Essential];
     let part = || (0..120 * MIB, prop::sample::select(costs.to_vec()));

@@ -289,7 +289,7 @@ restrict-peers = true
 [backup]
 to = "/var/backups/etcd"
 every = "1h"
-# Delete older backups from a host if its disk has no room for the next one.
+# Delete older backups from a host if its disk has no space for the next one.
 fit-disk = true
 
 # Defragment members and clear an exhausted space quota automatically.

@@ -1,7 +1,7 @@
 //! Finds out which local files an off-host destination holds. A listing makes a file a candidate, and
 //! only reading the other copy confirms it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::ErrorKind};
 
 use backup::{
     FileId, ListedLocation, Store,
@@ -17,6 +17,8 @@ pub(super) struct OffHost {
     buckets: usize,
     /// Whether a file was intact when it was read, by the index of its listing.
     read: BTreeMap<(usize, FileId), bool>,
+    /// Whether a destination did not answer, so that it may hold more than is known.
+    pub(super) is_incomplete: bool,
 }
 
 impl OffHost {
@@ -30,6 +32,7 @@ impl OffHost {
                 Err(error) => tracing::warn!("cannot list {}: {error}", store.dir().display()),
             }
         }
+        found.is_incomplete = found.listings.len() < directories.len() + found.buckets;
         found
     }
 
@@ -61,26 +64,41 @@ impl OffHost {
         files.into_iter().map(|it| (index, it)).filter(|it| !self.read.contains_key(it)).collect()
     }
 
-    /// Reads files of about `bytes` each and checks their checksums, up to the first that fails.
+    /// Reads files of about `bytes` each and checks their checksums, up to the first that fails. A
+    /// damaged one is taken out of use, so that it is copied again. Returns the damage.
     pub(super) async fn confirm(
         &mut self,
         dirs: &BackupDirs,
         files: Vec<(usize, FileId)>,
         bytes: u64,
-    ) {
+    ) -> Option<String> {
         /// Extends the time limit of a local directory for a link of about 1 Mbit/s.
         const SLOWNESS: u64 = 8;
         for (index, file) in files {
-            let (listing, dir) = (self.listings[index].clone(), self.listings[index].store.dir());
-            let checked = dirs.work_on(dir, bytes * SLOWNESS, move || listing.check(file)).await;
-            self.read.insert((index, file), checked.is_ok());
-            if let Err(error) = checked {
-                return tracing::warn!(
-                    "cannot confirm the copy of {file} in {}: {error}",
-                    dir.display()
-                );
+            let (listing, now_ms) = (self.listings[index].clone(), dirs.cluster.now_ms());
+            let dir = listing.store.dir().to_owned();
+            let read = move || match listing.check(file) {
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    Ok(Some(match listing.scrub(file, now_ms) {
+                        Ok(damage) => damage.ok_or(error)?,
+                        Err(cause) => format!("{error}, and cannot be marked as such: {cause}"),
+                    }))
+                }
+                checked => checked.map(|()| None),
+            };
+            let checked = dirs.work_on(&dir, bytes * SLOWNESS, read).await.transpose();
+            self.read.insert((index, file), checked.is_none());
+            let Some(fault) = checked else { continue };
+            // It is no base for deltas either.
+            self.listings[index].inventory.backups.retain(|it| FileId::Backup(it.id) != file);
+            match fault {
+                Ok(damage) => return Some(format!("{}: {damage}", dir.display())),
+                Err(error) => tracing::warn!("cannot read {file} in {}: {error}", dir.display()),
             }
+            self.is_incomplete = true;
+            break;
         }
+        None
     }
 
     fn holders(&self, point: &Point, part: Part) -> impl Iterator<Item = (usize, Vec<FileId>)> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use backup::{
-    DeltaId, ListedLocation,
+    DeltaId, FileId, Inventory, ListedLocation,
     budget::{Cost, Item, Part, Point},
+    expiring,
 };
 use base::shown_bytes;
 use control::Entry;
@@ -24,7 +25,7 @@ pub(super) async fn remove(
     off_host: &OffHost,
     events: &mut Vec<Entry>,
 ) -> Result<(), BackupError> {
-    for (directory, ListedLocation { store, .. }) in listings.iter().enumerate() {
+    for (directory, ListedLocation { store, inventory }) in listings.iter().enumerate() {
         let parts = items.iter().map(|(index, part)| (&points[*index], *part));
         let (mut removed, mut result) = (Vec::new(), Ok(()));
         for (point, part) in parts.filter(|(point, _)| point.directory == directory) {
@@ -54,15 +55,27 @@ pub(super) async fn remove(
             TRIMMED.store(&dirs.cluster, Some(trimmed)).await;
         }
         if !removed.is_empty() {
-            events.push(Entry::event(format!(
-                "{}: {}",
-                dirs.location(store),
-                describe(&removed, off_host)
-            )));
+            let text = describe(&removed, off_host) + &released(dirs, inventory, &removed);
+            events.push(Entry::event(format!("{}: {text}", dirs.location(store))));
         }
         result?;
     }
     Ok(())
+}
+
+/// Names the backups that the retention has kept only as the base of the deleted deltas.
+fn released(dirs: &BackupDirs, before: &Inventory, removed: &[(&Point, Part)]) -> String {
+    let mut after = before.clone();
+    for (point, part) in removed {
+        match part {
+            Part::Backup => after.backups.retain(|it| it.id != point.id),
+            Part::Deltas => after.deltas.retain(|(id, _)| point.deltas.binary_search(id).is_err()),
+        }
+    }
+    let (rules, now_s) = (dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
+    let [old, new] = [before, &after].map(|files| expiring(files, &rules, now_s));
+    let backups = new.difference(&old).filter(|it| matches!(it, FileId::Backup(_)));
+    backups.map(|backup| format!("; without those deltas, {backup} expires here too")).collect()
 }
 
 fn describe(removed: &[(&Point, Part)], off_host: &OffHost) -> String {

@@ -27,7 +27,7 @@ pub(super) fn assess(
     let needed = forecast.bytes.saturating_mul(count);
     let room = free.saturating_add(*own).saturating_sub(budget.for_everything());
     let text = format!(
-        "the retention keeps up to {} backups in {path}, about {} with their deltas, and the disk has room for {}",
+        "the retention keeps up to {} backups in {path}, about {} with their deltas, and the disk has space for {}",
         forecast.backups,
         shown_bytes(needed),
         shown_bytes(room)
@@ -36,20 +36,13 @@ pub(super) fn assess(
     if !has_off_host && *free < budget.for_refill() {
         problems.extend(trimmed(dirs, survey));
     }
-    // The retention cannot go below the latest backups.
-    let can_fit = room >= budget.backup * u64::from(rules.keep.last);
-    let limit = format!("`max-local-bytes = \"{}MiB\"`", ((room / count * 9 / 10) >> 20).max(1));
-    let remedy = match (can_fit, rules.fit_disk) {
-        (false, _) => {
-            "Free disk space or enlarge the disk. `etcd-manager archives list` shows old data"
-                .to_owned()
-        }
-        (true, true) => format!(
-            "Enlarge the disk, or shorten the retention with the `keep-*` keys or {limit} under [backup]"
-        ),
-        (true, false) => format!(
-            "{SET_KEY}. Or enlarge the disk, or shorten the retention with the `keep-*` keys or {limit}"
-        ),
+    let remedy = if *free < budget.for_work() {
+        for_shortage(rules.fit_disk)
+    } else {
+        // No limit goes below the latest backups.
+        let limit =
+            Some(room / 10 * 9).filter(|it| *it > budget.backup * u64::from(rules.keep.last));
+        for_retention(rules.fit_disk, limit.map(|it| it / count))
     };
     let (code, text) = if *free < budget.for_work() {
         let [free, work, own] = [*free, budget.for_work(), *own].map(shown_bytes);
@@ -71,6 +64,28 @@ pub(super) fn assess(
     };
     problems.push(Problem::of_own_host(code, text).advising(remedy));
     (problems, None)
+}
+
+/// The shortage may be brief, so this proposes no limit: one would delete backups on all hosts.
+fn for_shortage(fit_disk: bool) -> String {
+    let rest = if fit_disk {
+        "If the shortage lasts, the agent deletes older history where that helps. It spares the `keep-last` backups and last week's manual ones unless they have an off-host copy; `max-local-bytes` also deletes manual ones"
+    } else {
+        SET_KEY
+    };
+    format!(
+        "Remove other files or enlarge the disk; `etcd-manager archives list --all-hosts` shows old data. {rest}"
+    )
+}
+
+fn for_retention(fit_disk: bool, limit: Option<u64>) -> String {
+    let shorter = limit.map(|bytes| {
+        let mib = (bytes >> 20).max(1);
+        format!(", or keep less on every host with `max-local-bytes = \"{mib}MiB\"` under [backup]")
+    });
+    let first =
+        if fit_disk { "Add an object store or".to_owned() } else { format!("{SET_KEY}. Or") };
+    format!("{first} enlarge the disk{}", shorter.unwrap_or_default())
 }
 
 /// A warning for each directory that still lacks deltas that were deleted for space.

@@ -2,7 +2,7 @@
 //! the retention, and restores that hardly fit. One machine is enough, because each host has its own
 //! budget; `multi_host::small_disks` has the production profile.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use disk::{Disk, Open, RealDisk};
@@ -137,6 +137,11 @@ async fn soak_only_confirmed_copies_leave_the_host_and_return_with_space_r22() -
     s3.fail("deny get")?;
     machine.apply(&settings)?;
     tokio::time::sleep(Duration::from_secs(15)).await;
+    s3.fail("flip")?;
+    wait::until_blocking(LASTING, "the damage is reported", || {
+        ensure!(managed.ended(&["events"], 0)?.contains("damaged"));
+        Ok(())
+    })?;
     ensure_safety!(machine.kept()? == 8, "backups were deleted without a readable copy");
     s3.fail("")?;
     machine.await_problems(LASTING, &[])?;
@@ -160,16 +165,15 @@ async fn soak_only_confirmed_copies_leave_the_host_and_return_with_space_r22() -
 
 #[tokio::test]
 async fn soak_a_restore_can_ignore_the_estimate_and_stops_before_the_disk_is_full() -> Result<()> {
-    let machine = Machine::new(&format!("{LOCAL}scratch = 'scratch'")).await?;
+    let machine = Machine::new(LOCAL).await?;
     let Machine { managed, planted, .. } = &machine;
     let etcdctl = |arguments: &[&str]| ctl::ok(Version::V35, &managed.urls()[0], arguments);
     etcdctl(&["put", "later", "write"])?;
     let restore = ["restore", "--id", &planted[0], "--no-backup", "--confirm", "it"];
     let forced = [&restore[..], &["--skip-space-check"]].concat();
 
-    machine.leave_free(86)?;
+    machine.leave_free(90)?;
     ensure!(managed.ended(&restore, 5)?.contains("--skip-space-check"));
-    // A stopped member releases its spare WAL segment, which is not enough.
     let stopped = managed.run(&forced)?;
     ensure!(stopped.code != 0, "{stopped:?}");
     let kept = wait::until_blocking(SOON, "the old member serves", || etcdctl(&["get", "later"]))?;
@@ -179,5 +183,5 @@ async fn soak_a_restore_can_ignore_the_estimate_and_stops_before_the_disk_is_ful
     managed.ended(&restore, 5)?;
     managed.ended(&forced, 0)?;
     ensure!(!etcdctl(&["get", "later"])?.contains("write"));
-    Ok(fs::remove_file(managed.root().join("data/.filler"))?)
+    Ok(())
 }
