@@ -52,7 +52,14 @@ impl Machine {
     /// Resizes another program's file so that this much is free.
     fn leave_free(&self, mib: u64) -> Result<()> {
         let file = RealDisk.open(&self.managed.root().join("data/.filler"), Open::Create)?;
-        let size = (file.len()? + RealDisk.free_bytes(&self.dir)?).saturating_sub(mib * MIB);
+        let is_idle =
+            || RealDisk.list(&self.dir.with_file_name("scratch")).is_ok_and(|it| it.is_empty());
+        let free = wait::until_blocking(SOON, "no verification has temporary files", || {
+            let (was_idle, free) = (is_idle(), RealDisk.free_bytes(&self.dir)?);
+            ensure!(was_idle && is_idle());
+            Ok(free)
+        })?;
+        let size = (file.len()? + free).saturating_sub(mib * MIB);
         Ok(if size > file.len()? { file.reserve(size) } else { file.set_len(size) }?)
     }
 
