@@ -42,7 +42,7 @@ pub enum Missing {
         voters: usize,
     },
     /// No log can serve as the seed.
-    #[error("no voter has an intact log; the cluster can only be recovered from a verified backup")]
+    #[error("no voter has reported an intact log; without one, only a backup can be restored")]
     NoLog,
 }
 
