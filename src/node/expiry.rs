@@ -39,6 +39,8 @@ pub(crate) struct Expiry {
 #[derive(Debug)]
 struct Primary {
     term: u64,
+    /// When the latest successful confirmation of this leadership began.
+    confirmed: Option<Instant>,
     ends: Schedule,
     checkpoints: Schedule,
 }
@@ -65,6 +67,18 @@ impl Expiry {
     /// The term in which this member is the primary, if it is.
     pub(crate) fn term(&self) -> Option<u64> {
         self.primary.lock().as_ref().map(|primary| primary.term)
+    }
+
+    /// Records that a quorum followed the primary of `term` at some time after `began`.
+    pub(crate) fn confirm(&self, term: u64, began: Instant) {
+        if let Some(primary) = self.primary.lock().as_mut().filter(|it| it.term == term) {
+            primary.confirmed = primary.confirmed.max(Some(began));
+        }
+    }
+
+    /// The latest arguments of [`Self::confirm`], while this member remains the primary.
+    pub(crate) fn confirmed(&self) -> Option<(u64, Instant)> {
+        self.primary.lock().as_ref().and_then(|primary| Some((primary.term, primary.confirmed?)))
     }
 
     /// Promotes this member to primary, or demotes it. `term` returns the current term if this
@@ -94,7 +108,7 @@ impl Expiry {
                     checkpoints.set(id, now + CHECKPOINT_INTERVAL);
                 }
             }
-            Primary { term, ends: spread(ends), checkpoints }
+            Primary { term, confirmed: None, ends: spread(ends), checkpoints }
         });
     }
 

@@ -37,6 +37,7 @@ mod publish;
 mod read;
 mod scrub;
 mod settings;
+mod silence;
 mod snapshot;
 mod start;
 mod stock_members;
@@ -78,7 +79,11 @@ pub use self::{
     stop::StopReason,
 };
 use self::{ids::Ids, waiters::Waiters};
-pub(crate) use self::{leases::LeaseError, metrics::GrpcMetrics, start::connector};
+pub(crate) use self::{
+    leases::{LeaseError, batch::RENEWALS_MAX},
+    metrics::GrpcMetrics,
+    start::connector,
+};
 use crate::{auth::Accounts, expiry::Expiry, watch::Hub};
 
 /// A cluster member, shared by the listeners and its own background tasks.
@@ -116,6 +121,7 @@ pub struct Server {
     renewals: mpsc::Sender<leases::batch::Waiting>,
     /// The term and sender of the last heartbeat, which raft may not have processed yet.
     last_heartbeat: watch::Sender<Option<(u64, MemberId)>>,
+    silence: silence::Silence,
     /// Limits unbatched lease requests to the leader.
     lease_requests: leases::forward::Turns,
     apply: Sender<applier::Input>,

@@ -137,7 +137,8 @@ impl Server {
         Box::pin(self.evaluate_large(memory, Arc::new(read))).await
     }
 
-    async fn evaluate_large<T, R>(
+    /// Runs a read on a blocking thread, until `memory` covers all of its records.
+    pub(crate) async fn evaluate_large<T, R>(
         &self,
         memory: &mut Reservation,
         read: Arc<R>,

@@ -24,9 +24,8 @@ use crate::expiry::Renewal;
 
 /// Interval between checks for expired leases, as in etcd.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum leases revoked per check, and concurrently.
+/// Maximum leases revoked per check. Their revocations are proposed together.
 const EXPIRIES_PER_CHECK: usize = 500;
-const ENDS_AT_A_TIME: usize = 16;
 /// Maximum leases in one checkpoint entry.
 const CHECKPOINTS_PER_CHECK: usize = 500;
 
@@ -86,9 +85,36 @@ impl Server {
         }
     }
 
+    /// Renews a lease for a member that forwards a stream's renewals one at a time, as stock etcd
+    /// does. A round trip for each would lose leases that a stock leader keeps, so a recent
+    /// confirmation suffices. Any successor is elected after that confirmation began, and adds an
+    /// election timeout to every lease, which covers this renewal.
+    pub(crate) async fn renew_forwarded(self: &Arc<Self>, id: i64) -> Result<i64, LeaseError> {
+        let age_max = self.settings.election / 2;
+        let (commit, mut applied) = (self.raft.commit().get(), self.applied.subscribe());
+        let is_applied = async { applied.wait_for(|applied| *applied >= commit).await.is_ok() };
+        if tokio::time::timeout(age_max, is_applied).await == Ok(true)
+            && let Some((term, began)) = self.expiry.confirmed()
+            && self.since(began) < age_max
+            && self.is_leader_of(term)
+        {
+            if self.since(began) > age_max / 4 {
+                let server = Arc::clone(self);
+                self.runtime.spawn(async move { server.confirm_primary().await });
+            }
+            if let Ok(ttl) = self.renew_in(term, id).await {
+                return Ok(ttl);
+            }
+        }
+        self.renew_as_leader(id).await
+    }
+
     /// Renews a lease on the leader. If the lease has expired, waits for its revocation.
-    pub(crate) async fn renew_as_leader(&self, id: i64) -> Result<i64, LeaseError> {
-        let term = self.confirm_primary().await?;
+    async fn renew_as_leader(&self, id: i64) -> Result<i64, LeaseError> {
+        self.renew_in(self.confirm_primary().await?, id).await
+    }
+
+    async fn renew_in(&self, term: u64, id: i64) -> Result<i64, LeaseError> {
         loop {
             if self.expiry.term() != Some(term) {
                 return Err(LeaseError::NotPrimary);
@@ -164,8 +190,13 @@ impl Server {
         if !self.is_leader() {
             return Err(LeaseError::NotPrimary);
         }
+        let began = self.now();
         self.linearizable_read().await.map_err(|_error| LeaseError::Behind)?;
-        if self.is_leader_of(term) { Ok(term) } else { Err(LeaseError::NotPrimary) }
+        if !self.is_leader_of(term) {
+            return Err(LeaseError::NotPrimary);
+        }
+        self.expiry.confirm(term, began);
+        Ok(term)
     }
 
     fn is_leader_of(&self, term: u64) -> bool {
@@ -285,7 +316,7 @@ pub(super) async fn run(server: Arc<Server>) {
             server.checkpoint(term, notes).await.unwrap_or_default();
         }
         let ends = stream::iter(ended).map(|id| server.end_lease(term, id));
-        ends.buffer_unordered(ENDS_AT_A_TIME).collect::<()>().await;
+        ends.buffer_unordered(EXPIRIES_PER_CHECK).collect::<()>().await;
     }
 }
 

@@ -28,6 +28,7 @@ impl PeerEvents for Events {
                 .last_heartbeat
                 .send_if_modified(|last| last.replace(heartbeat) != Some(heartbeat));
         }
+        self.0.silence.observe(&message, || self.0.now());
         if let Err(busy) = self.0.raft.step(message) {
             // Raft retransmits dropped messages.
             tracing::debug!(%busy, "a peer's message was dropped");

@@ -237,12 +237,12 @@ impl Server {
         known.map(|_status| ()).map_err(|_gone| ApiError::Stopped)
     }
 
-    /// Fails the requests that were sent to a dead leader, once an entry of a later term is applied
-    /// and the earlier entries have completed their waiters. The requests are not proposed again:
-    /// a leader that was only cut off may still forward them. After other leader changes it usually
-    /// does, so those requests keep waiting.
+    /// Fails the requests that were sent to a dead or silent leader, once an entry of a later term
+    /// is applied and the earlier entries have completed their waiters. The requests are not
+    /// proposed again: a leader that was only cut off may still forward them. After a transfer of
+    /// leadership it usually does, so those requests keep waiting.
     pub(super) fn fail_lost_proposals(&self, applied_term: u64) {
-        let suspected = self.raft_status.borrow().suspected_term;
+        let suspected = self.raft_status.borrow().suspected_term.max(self.silence.term());
         if let Some(term) = suspected.filter(|term| term.get() < applied_term) {
             self.waiters.fail_through(term);
         }

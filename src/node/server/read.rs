@@ -1,8 +1,9 @@
-//! Linearizable reads. One read-index round runs at a time, and serves all readers that queued
-//! before it started.
+//! Linearizable reads. A read-index round serves all readers that queued before it started. Rounds
+//! overlap when members are far apart, so that a reader waits for one round trip instead of two.
+
+mod rounds;
 
 use std::{
-    collections::VecDeque,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -10,21 +11,21 @@ use std::{
 use bytes::Bytes;
 use consensus::{ReadState, Status};
 use state::ApiError;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep_until},
+};
 
+use self::rounds::Rounds;
+pub(super) use self::rounds::Waiting;
 use super::Server;
-
-/// A queued reader. It receives the index that must be applied before it reads.
-pub(super) type Waiting = oneshot::Sender<Result<u64, ApiError>>;
 
 /// Readers that may queue for the next round.
 pub(super) const READERS_MAX: usize = 65_536;
 /// Capacity of the read state queue. The round loop discards stale states.
-pub(super) const READ_STATES_MAX: usize = 64;
+pub(super) const READ_STATES_MAX: usize = 256;
 /// An unanswered round is retried after this long, or when the leadership changes.
 const RETRY: Duration = Duration::from_millis(500);
-/// A round accepts the response to any of its last attempts, up to this many.
-const ATTEMPTS_MAX: usize = 256;
 
 impl Server {
     /// Returns once local reads see everything that was acknowledged before the call.
@@ -39,7 +40,7 @@ impl Server {
             mpsc::error::TrySendError::Closed(_) => ApiError::Stopped,
         })?;
         let index = match tokio::time::timeout(limit, answer).await {
-            Ok(Ok(answer)) => answer?,
+            Ok(Ok(index)) => index,
             Ok(Err(_)) => return Err(ApiError::Stopped),
             Err(_) => {
                 self.metrics.read_indexes_failed.add(1);
@@ -58,81 +59,76 @@ impl Server {
     }
 }
 
-/// The round loop: collects the queued readers, requests one read index and sends it to all of
-/// them.
+/// The round loop: requests read indexes for the queued readers, and passes the answers on.
 pub(super) async fn run(
     server: Arc<Server>,
     mut readers: mpsc::Receiver<Waiting>,
     mut answers: mpsc::Receiver<ReadState>,
 ) {
     let mut stop = server.stop.subscribe();
-    let mut batch = Vec::new();
-    while readers.recv_many(&mut batch, READERS_MAX).await > 0 {
-        let round = tokio::select! {
-            index = round(&server, &mut answers, &batch) => index,
-            _ = stop.wait_for(Option::is_some) => Some(Err(ApiError::Stopped)),
-        };
-        let stopped = matches!(round, Some(Err(_)));
-        if let Some(result) = round {
-            for waiting in batch.drain(..) {
-                // The reader may have disconnected.
-                drop(waiting.send(result.clone()));
-            }
+    let serving = async {
+        let mut batch = Vec::new();
+        while readers.recv_many(&mut batch, READERS_MAX).await > 0 {
+            serve(&server, std::mem::take(&mut batch), &mut readers, &mut answers).await;
         }
-        batch.clear();
-        if stopped {
-            return;
-        }
+    };
+    // Dropping the readers tells them that the member has stopped.
+    tokio::select! {
+        () = serving => {}
+        _ = stop.wait_for(Option::is_some) => {}
     }
 }
 
-/// Requests a read index until one arrives. Returns `None` if all readers have disconnected.
-async fn round(
+/// Runs rounds for `first` and for later readers, until all are answered or have disconnected.
+async fn serve(
     server: &Server,
+    first: Vec<Waiting>,
+    readers: &mut mpsc::Receiver<Waiting>,
     answers: &mut mpsc::Receiver<ReadState>,
-    batch: &[Waiting],
-) -> Option<Result<u64, ApiError>> {
-    let mut contexts = VecDeque::new();
-    let mut status = server.raft_status.clone();
-    loop {
-        if batch.iter().all(oneshot::Sender::is_closed) {
-            return None;
-        }
-        // Each attempt has its own context. Otherwise a late acknowledgement of an earlier attempt
-        // could confirm a deposed leader for all reads that it queued in between.
-        let context = Bytes::copy_from_slice(&server.ids.next().to_be_bytes());
-        contexts.truncate(ATTEMPTS_MAX - 1);
-        contexts.push_front(context.clone());
-        let requested = Leadership::of(server, &status.borrow_and_update());
-        if server.raft.read_index(context).is_err() {
-            server.metrics.slow_read_indexes.add(1);
-        }
-        let attempt = async {
-            tokio::select! {
-                biased;
-                index = answer(answers, &contexts) => index,
-                () = requested.changed(server, &mut status) => None,
-            }
+) {
+    let (mut rounds, mut status) = (Rounds::default(), server.raft_status.clone());
+    let mut requested = Leadership::of(server, &status.borrow_and_update());
+    start(server, &mut rounds, first);
+    let mut retry_at = Instant::now() + RETRY;
+    while let Some(next_start) = rounds.next_start() {
+        let later = async {
+            sleep_until(next_start).await;
+            let mut batch = Vec::new();
+            readers.recv_many(&mut batch, READERS_MAX).await;
+            batch
         };
-        match tokio::time::timeout(RETRY, attempt).await {
-            Ok(Some(index)) => return Some(Ok(index)),
-            // The request is probably lost, so retry immediately.
-            Ok(None) => tokio::task::yield_now().await,
-            Err(_) => server.metrics.slow_read_indexes.add(1),
+        tokio::select! {
+            biased;
+            Some(state) = answers.recv() => {
+                if rounds.answer(&state.context, state.index.get()) {
+                    retry_at = Instant::now() + RETRY;
+                }
+                continue;
+            }
+            // The requests are probably lost, so retry immediately.
+            () = requested.changed(server, &mut status) => tokio::task::yield_now().await,
+            () = sleep_until(retry_at) => server.metrics.slow_read_indexes.add(1),
+            batch = later, if rounds.readers() < READERS_MAX => {
+                start(server, &mut rounds, batch);
+                continue;
+            }
+        }
+        rounds.forget_disconnected();
+        if rounds.readers() > 0 {
+            requested = Leadership::of(server, &status.borrow_and_update());
+            start(server, &mut rounds, Vec::new());
+            retry_at = Instant::now() + RETRY;
         }
     }
 }
 
-/// Waits for the index for one of `contexts`. Returns `None` if the raft owner has stopped.
-async fn answer(
-    answers: &mut mpsc::Receiver<ReadState>,
-    contexts: &VecDeque<Bytes>,
-) -> Option<u64> {
-    loop {
-        let state = answers.recv().await?;
-        if contexts.contains(&state.context) {
-            return Some(state.index.get());
-        }
+fn start(server: &Server, rounds: &mut Rounds, readers: Vec<Waiting>) {
+    // Each round has its own context, even a retry. Otherwise a late acknowledgement of an earlier
+    // one could confirm a deposed leader for all reads that it queued in between.
+    let context = Bytes::copy_from_slice(&server.ids.next().to_be_bytes());
+    rounds.start(context.clone(), readers, Instant::now());
+    if server.raft.read_index(context).is_err() {
+        server.metrics.slow_read_indexes.add(1);
     }
 }
 

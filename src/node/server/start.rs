@@ -122,6 +122,7 @@ impl Server {
             large_reads: Turns::new(settings.cores),
             expiry: Expiry::new(&machine.lessor, settings.lease_checkpoints.made),
             lease_requests: leases::forward::Turns::new(settings.lease_requests),
+            silence: super::silence::Silence::new(settings.election, settings.heartbeat),
             settings,
             ids: Ids::new(parts.member.get(), milliseconds(parts.clock.as_ref())),
             member: parts.member,

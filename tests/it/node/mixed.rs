@@ -3,6 +3,7 @@
 
 mod auth;
 mod churn;
+mod distance;
 mod failover;
 mod faults;
 mod generated;

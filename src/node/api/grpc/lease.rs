@@ -1,20 +1,22 @@
 //! The Lease service. Grants and revocations are authorised when applied. Renewals and reads are
 //! authorised here, as in etcd 3.5.33. See docs/internals/etcd-behaviour.md, "Leases".
 
-use std::{pin::Pin, sync::Arc};
+mod renewals;
 
-use futures::{Stream, stream};
+use std::sync::Arc;
+
 use port::large;
 use state::ApiError;
 use tonic::{Request, Response, Status, Streaming};
 use wire::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, lease_server::Lease,
 };
 
+use self::renewals::Renewals;
 use super::{
-    guard::{OnLearner, admit, credentials, leader_lost, wants_leader},
+    guard::{OnLearner, admit, credentials},
     status::refuse,
 };
 use crate::{auth::Credentials, server::Server};
@@ -23,9 +25,6 @@ use crate::{auth::Credentials, server::Server};
 pub(super) struct LeaseService {
     server: Arc<Server>,
 }
-
-/// The responses of a keepalive stream.
-type Renewals = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
 impl LeaseService {
     pub(super) fn new(server: Arc<Server>) -> Self {
@@ -86,62 +85,6 @@ impl LeaseService {
     }
 }
 
-/// The state of a keepalive stream.
-struct Renewing {
-    server: Arc<Server>,
-    caller: Credentials,
-    wants_leader: bool,
-    requests: Streaming<LeaseKeepAliveRequest>,
-}
-
-impl Renewing {
-    /// Handles the next request. Returns `None` when the client has no more.
-    async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
-        let server = &self.server;
-        let end = tokio::select! {
-            answer = answer(server, &self.caller, &mut self.requests) => return answer,
-            () = leader_lost(server, self.wants_leader) => ApiError::NoLeader,
-            () = server.streams_end() => ApiError::Stopped,
-        };
-        Some(Err(refuse(&end)))
-    }
-}
-
-async fn answer(
-    server: &Server,
-    caller: &Credentials,
-    requests: &mut Streaming<LeaseKeepAliveRequest>,
-) -> Option<Result<LeaseKeepAliveResponse, Status>> {
-    let id = match requests.message().await {
-        Ok(request) => request?.id,
-        Err(status) => return Some(Err(status)),
-    };
-    // As in etcd, take the header before the renewal, so that its revision is not newer than the
-    // renewal.
-    let header = Some(server.header());
-    let renewed = match may_renew(server, caller, id).await {
-        Ok(()) => server.renew_lease(id).await,
-        Err(error) => Err(error),
-    };
-    let ttl = match renewed {
-        Err(ApiError::LeaseNotFound) => 0,
-        Err(error) => return Some(Err(refuse(&error))),
-        Ok(ttl) => ttl,
-    };
-    Some(Ok(LeaseKeepAliveResponse { header, id, ttl }))
-}
-
-/// Renewing a lease keeps its keys alive, so the caller must be allowed to write all of them.
-async fn may_renew(server: &Server, caller: &Credentials, id: i64) -> Result<(), ApiError> {
-    let who = server.identify_somebody(caller).await?;
-    let auth = server.auth();
-    if !auth.is_enabled() || auth.is_admin(who.as_ref()).is_ok() {
-        return Ok(());
-    }
-    auth.may_put_all(who.as_ref(), &server.lessor().keys(id))?;
-    auth.is_current(who.as_ref())
-}
-
 #[tonic::async_trait]
 impl Lease for LeaseService {
     type LeaseKeepAliveStream = Renewals;
@@ -171,20 +114,7 @@ impl Lease for LeaseService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Renewals>, Status> {
         admit(&self.server, &request, OnLearner::Refuses)?;
-        let renewing = Renewing {
-            server: Arc::clone(&self.server),
-            caller: credentials(&request),
-            wants_leader: wants_leader(&request),
-            requests: request.into_inner(),
-        };
-        // An error ends the stream.
-        let answers = stream::unfold(Some(renewing), async |renewing| {
-            let mut renewing = renewing?;
-            let answer = renewing.next().await?;
-            let goes_on = answer.is_ok();
-            Some((answer, goes_on.then_some(renewing)))
-        });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(renewals::serve(&self.server, request)))
     }
 
     async fn lease_time_to_live(

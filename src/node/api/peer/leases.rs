@@ -33,7 +33,7 @@ async fn renew(State(server): State<Arc<Server>>, method: Method, body: Bytes) -
         Ok(request) => request,
         Err(refused) => return *refused,
     };
-    let renewed = server.renew_as_leader(request.id).await;
+    let renewed = server.renew_forwarded(request.id).await;
     respond(renewed.map(|ttl| LeaseKeepAliveResponse { header: None, id: request.id, ttl }))
 }
 

@@ -1,19 +1,24 @@
 //! Forwards keep-alive and time-to-live requests to the leader. It uses etcd's own peer endpoints,
 //! so mixed clusters work in both directions.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use base::MemberId;
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use peer::fetch::FetchError;
 use state::ApiError;
 use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
 use wire::etcdserverpb::LeaseTimeToLiveResponse;
 
-use super::LeaseError;
+use super::{LeaseError, batch::Ttls};
 use crate::server::Server;
 
 /// Delay before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Concurrent requests for those renewals of one call that a batch did not answer.
+const SINGLES_MAX: usize = 32;
 
 /// A lease request that only the leader can serve.
 #[derive(Debug, Clone, Copy)]
@@ -46,12 +51,59 @@ impl Turns {
 }
 
 impl Server {
-    /// Renews a lease through the leader. Returns the TTL in seconds.
+    /// Renews up to [`super::batch::RENEWALS_MAX`] leases through the leader. Returns their TTLs in
+    /// seconds and in order, with 0 for a lease that does not exist.
     ///
     /// # Errors
-    /// `LeaseNotFound`, `Timeout`.
-    pub(crate) async fn renew_lease(&self, id: i64) -> Result<i64, ApiError> {
-        self.by_the_leader(id, LeaseRequest::Renew).await.map(|answer| answer.ttl)
+    /// `Timeout` if none was renewed for that long, `Stopped`.
+    pub(crate) async fn renew_leases(self: &Arc<Self>, ids: &[i64]) -> Result<Vec<i64>, ApiError> {
+        let ttls = Mutex::new(Ttls::new());
+        loop {
+            let before = ttls.lock().len();
+            match self.by_the_leader(|leader| self.renew_missing(leader, ids, &ttls)).await {
+                Ok(()) => break,
+                Err(ApiError::Timeout) if ttls.lock().len() > before => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let ttls = ttls.into_inner();
+        Ok(ids.iter().map(|id| ttls[id]).collect())
+    }
+
+    /// Renews those of `ids` that `ttls` lacks, and adds them to it.
+    async fn renew_missing(
+        self: &Arc<Self>,
+        leader: Option<MemberId>,
+        ids: &[i64],
+        ttls: &Mutex<Ttls>,
+    ) -> Result<(), LeaseError> {
+        let missing = || -> Vec<i64> {
+            let ttls = ttls.lock();
+            ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect()
+        };
+        if leader.ok_or(LeaseError::NotPrimary)? == self.member {
+            let renewed = self.renew_all_as_leader(&missing()).await?;
+            ttls.lock().extend(renewed.iter().map(|lease| (lease.id, lease.ttl)));
+        } else {
+            let renewed = self.renew_in_batch(missing()).await?;
+            ttls.lock().extend(ids.iter().filter_map(|id| renewed.get_key_value(id)));
+        }
+        // These are tasks, because a client that stops reading would otherwise keep their turns.
+        let single = |id| {
+            let server = Arc::clone(self);
+            let renewal =
+                async move { (id, server.ask_leader(leader, id, LeaseRequest::Renew).await) };
+            AbortOnDropHandle::new(tokio::spawn(renewal))
+        };
+        let mut singles = stream::iter(missing()).map(single).buffer_unordered(SINGLES_MAX);
+        while let Some(joined) = singles.next().await {
+            let (id, ttl) = match joined.map_err(|_stopping| LeaseError::Behind)? {
+                (id, Err(LeaseError::NotFound)) => (id, 0),
+                (id, answer) => (id, answer?.ttl),
+            };
+            ttls.lock().insert(id, ttl);
+        }
+        Ok(())
     }
 
     /// Gets a lease's remaining TTL from the leader.
@@ -63,21 +115,21 @@ impl Server {
         id: i64,
         keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, ApiError> {
-        self.by_the_leader(id, LeaseRequest::TimeToLive { keys }).await
+        let request = LeaseRequest::TimeToLive { keys };
+        self.by_the_leader(|leader| self.ask_leader(leader, id, request)).await
     }
 
     /// Retries against the current leader until it responds or the request times out.
-    async fn by_the_leader(
+    async fn by_the_leader<T, F: Future<Output = Result<T, LeaseError>>>(
         &self,
-        id: i64,
-        request: LeaseRequest,
-    ) -> Result<LeaseTimeToLiveResponse, ApiError> {
+        ask: impl Fn(Option<MemberId>) -> F,
+    ) -> Result<T, ApiError> {
         let call = async {
             loop {
                 let leader = self.lease_leader();
                 let response = tokio::select! {
                     biased;
-                    response = self.ask_leader(leader, id, request) => response,
+                    response = ask(leader) => response,
                     () = self.lease_leader_changed(leader) => continue,
                 };
                 match response {
@@ -138,11 +190,6 @@ impl Server {
         let Some(member) = leader.and_then(|leader| self.membership.member(leader)) else {
             return Err(LeaseError::NotPrimary);
         };
-        if let LeaseRequest::Renew = request
-            && let Some(ttl) = self.renew_in_batch(id).await
-        {
-            return if ttl == 0 { Err(LeaseError::NotFound) } else { Ok(renewed(ttl)) };
-        }
         let _guard = self.lease_requests.of(request).acquire().await;
         for url in &member.peer_urls {
             match self.ask_at(url, id, request).await {

@@ -1,6 +1,8 @@
 //! Kills, partitions and membership changes in a mixed cluster under traffic, in a seeded order.
 //! Each implementation is leader, follower and learner, and catches up by log and by snapshot.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
@@ -198,7 +200,7 @@ impl Run {
             (nodes[leader].api()?, nodes[other].api()?, JoinSet::new());
         rig.lead(other).await?;
         // More than the leader revokes at once, so that some are always left.
-        for _ in 0..600 {
+        for _ in 0..800 {
             let (recorder, mut api) = (recorder.clone(), api.clone());
             grants.spawn(async move { recorder.grant(&mut api, 15).await });
         }
@@ -313,6 +315,23 @@ async fn etcd_node_alone_keeps_renewed_leases_through_faults() -> Result<()> {
         Episode::KillAll,
     ];
     Box::pin(run(Kind::Real37, [Ours; 3], episodes)).await
+}
+
+/// At this distance, read rounds and renewals overlap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn soak_reads_watches_and_leases_hold_through_faults_40_ms_apart() -> Result<()> {
+    let both = [Episode::KillLeader(Ours), Episode::IsolateLeader(Ours), Episode::KillAll];
+    for (sides, extra) in [
+        ([Ours; 3], Episode::FreezeDuringExpiry),
+        ([Ours, Ours, Stock], Episode::IsolateLeader(Stock)),
+    ] {
+        let ((seed, random), stock) = (soak::random(), Kind::Real37);
+        let rig = Rig::start_apart(stock, sides, seed, Duration::from_millis(40)).await?;
+        let mut run = Run { rig, stock, random };
+        let outcome = run.play(&mut [&both[..], &both, &[extra]].concat()).await;
+        run.rig.finish(outcome).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

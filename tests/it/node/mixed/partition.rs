@@ -1,14 +1,15 @@
 //! Partitions a cluster on loopback. Each member's advertised peer port is a proxy, which closes the
-//! connections to and from the isolated member.
+//! connections to and from the isolated member. The proxies can also delay all traffic.
 
-use std::io;
+use std::{io, time::Duration};
 
 use anyhow::Result;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{mpsc, watch},
     task::JoinSet,
+    time::{Instant, sleep_until},
 };
 
 use crate::harness::{cluster::Node, ports::Port};
@@ -18,12 +19,17 @@ use crate::harness::{cluster::Node, ports::Port};
 pub(super) struct Proxies {
     /// The peer URL of the isolated member.
     isolated: watch::Sender<Option<String>>,
+    round_trip: Duration,
     listeners: JoinSet<()>,
     /// Each advertised peer URL, and the port behind it.
     routes: Vec<(String, Port)>,
 }
 
 impl Proxies {
+    pub(super) fn with_round_trip(round_trip: Duration) -> Self {
+        Self { round_trip, ..Self::default() }
+    }
+
     /// Moves a node's peer listener behind a proxy. Call this before its first start.
     pub(super) async fn insert(&mut self, node: &mut Node) -> Result<()> {
         let (url, port) = (node.peer_url(), Port::take()?);
@@ -48,11 +54,11 @@ impl Proxies {
 
     async fn listen(&mut self, url: String, target: u16) -> Result<()> {
         let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
-        let isolated = self.isolated.subscribe();
+        let (isolated, delay) = (self.isolated.subscribe(), self.round_trip / 2);
         self.listeners.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((caller, _)) = listener.accept().await {
-                connections.spawn(forward(caller, target, url.clone(), isolated.clone()));
+                connections.spawn(forward(caller, target, url.clone(), isolated.clone(), delay));
                 while connections.try_join_next().is_some() {}
             }
         });
@@ -75,12 +81,14 @@ async fn forward(
     target: u16,
     url: String,
     mut isolated: watch::Receiver<Option<String>>,
+    delay: Duration,
 ) -> io::Result<()> {
     let mut callee = TcpStream::connect(("127.0.0.1", target)).await?;
     caller.set_nodelay(true)?;
     callee.set_nodelay(true)?;
-    let (mut requests, mut to_caller) = caller.split();
-    let (mut responses, mut to_callee) = callee.split();
+    let (mut requests, to_caller) = caller.split();
+    let (responses, to_callee) = callee.split();
+    let (mut permitted, outgoing) = tokio::io::duplex(1 << 16);
     let send = async {
         let (mut ends, mut buffer) = (vec![url], vec![0; 1 << 16]);
         loop {
@@ -96,13 +104,41 @@ async fn forward(
             if count == 0 || is_cut {
                 return io::Result::Ok(());
             }
-            to_callee.write_all(&buffer[..count]).await?;
+            permitted.write_all(&buffer[..count]).await?;
         }
     };
     tokio::select! {
         sent = send => sent,
-        received = tokio::io::copy(&mut responses, &mut to_caller) => received.map(drop),
+        sent = copy_later(outgoing, to_callee, delay) => sent,
+        received = copy_later(responses, to_caller, delay) => received,
     }
+}
+
+/// Copies each chunk after `delay`, without holding up those behind it.
+async fn copy_later(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    delay: Duration,
+) -> io::Result<()> {
+    if delay.is_zero() {
+        return tokio::io::copy(&mut from, &mut to).await.map(drop);
+    }
+    let (sender, mut chunks) = mpsc::channel(1024);
+    let read = async move {
+        let mut buffer = vec![0; 1 << 16];
+        while let count @ 1.. = from.read(&mut buffer).await? {
+            drop(sender.send((Instant::now() + delay, buffer[..count].to_vec())).await);
+        }
+        Ok(())
+    };
+    let write = async {
+        while let Some((due, chunk)) = chunks.recv().await {
+            sleep_until(due).await;
+            to.write_all(&chunk).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(read, write).map(drop)
 }
 
 /// The peer URL that a raft request names as its origin.

@@ -1,7 +1,7 @@
 //! A mixed cluster under traffic, and the checks that it must pass: a linearizable history, the
 //! guarantees of watches and leases, the same state on every member, and no panic.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -89,9 +89,19 @@ pub(super) struct Rig {
 impl Rig {
     /// Forms a cluster at the version of `stock`, and starts the traffic.
     pub(super) async fn start(stock: Kind, sides: [Side; 3], seed: u64) -> Result<Self> {
+        Self::start_apart(stock, sides, seed, Duration::ZERO).await
+    }
+
+    /// The same, with a round trip between any two members.
+    pub(super) async fn start_apart(
+        stock: Kind,
+        sides: [Side; 3],
+        seed: u64,
+        round_trip: Duration,
+    ) -> Result<Self> {
         let snapshots = format!("--snapshot-count={SNAPSHOT_COUNT}");
         let mut cluster = Cluster::prepare(&[stock; 3], &[&snapshots, "--bcrypt-cost=4"])?;
-        let mut proxies = Proxies::default();
+        let mut proxies = Proxies::with_round_trip(round_trip);
         for (node, side) in cluster.nodes.iter_mut().zip(sides) {
             install(node, side, stock);
             proxies.insert(node).await?;
