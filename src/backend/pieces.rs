@@ -65,7 +65,7 @@ pub(crate) fn piece_key(
     Ok(key)
 }
 
-fn remaining_bytes(piece_key: &[u8]) -> Option<usize> {
+pub(crate) fn remaining_bytes(piece_key: &[u8]) -> Option<usize> {
     let inverted = piece_key.get(REVISION_BYTES + 1..)?.try_into().ok()?;
     usize::try_from(!u32::from_be_bytes(inverted)).ok()
 }

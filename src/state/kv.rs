@@ -13,6 +13,7 @@ mod events;
 mod hash;
 mod history;
 mod index;
+mod keys;
 mod load;
 mod page;
 mod range;

@@ -7,7 +7,7 @@ use redb::{ReadableTable, Table, WriteTransaction};
 use super::{sizes::Usage, table};
 use crate::{
     Bucket, Format,
-    layer::{BucketLayer, LayerRow},
+    layer::BucketLayer,
     pieces::{self, Row},
 };
 
@@ -16,6 +16,8 @@ use crate::{
 const APPEND_ROWS_MIN: usize = if cfg!(test) { 8 } else { 256 };
 /// The same limit for large rows.
 const APPEND_BYTES_MIN: usize = 256 << 10;
+/// Rows that are at most this many revisions apart are removed in one pass.
+const CLOSE_REVISIONS: u64 = 8;
 
 /// A bucket's table in a write transaction.
 pub(super) struct RowWriter<'a> {
@@ -38,8 +40,11 @@ impl<'a> RowWriter<'a> {
         let bucket = self.bucket;
         let last = self.table.last()?.map(|(key, _)| pieces::row_key(bucket, key.value()).to_vec());
         if let Some(last) = &last {
-            rows.range(Bound::Unbounded, Bound::Included(last))
-                .try_for_each(|it| self.update(it))?;
+            let old = || rows.range(Bound::Unbounded, Bound::Included(last));
+            let keys: Vec<&[u8]> = old().map(|(key, _)| &key[..]).collect();
+            keys.chunk_by(|a, b| bucket == Bucket::Key && are_close(a, b))
+                .try_for_each(|run| self.remove(run))?;
+            old().try_for_each(|(key, value)| value.map_or(Ok(()), |it| self.insert((key, it))))?;
         }
         let from = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         // A new row without a value was deleted before it was ever stored.
@@ -67,11 +72,6 @@ impl<'a> RowWriter<'a> {
         Ok(end.close()?)
     }
 
-    fn update(&mut self, (key, value): LayerRow<'_>) -> Result<(), redb::Error> {
-        self.remove(key)?;
-        value.map_or(Ok(()), |value| self.insert((key, value)))
-    }
-
     /// The row must not exist.
     fn insert(&mut self, row: Row<'_>) -> Result<(), redb::Error> {
         encode(self.bucket, row, self.usage, |key, value| {
@@ -79,28 +79,38 @@ impl<'a> RowWriter<'a> {
         })
     }
 
-    fn remove(&mut self, key: &[u8]) -> Result<(), redb::Error> {
-        if pieces::is_piece(self.bucket, key) {
-            return Ok(());
-        }
-        if let Some(removed) = self.table.remove(key)? {
-            self.usage.subtract(key.len(), removed.value().len());
-            return Ok(());
-        }
-        if !pieces::is_revision(self.bucket, key) {
-            return Ok(());
-        }
-        let (mut count, mut bytes) = (0, 0);
-        self.table.retain_in::<&[u8], _>(key..&pieces::after_pieces(key)[..], |_, piece| {
-            count += 1;
-            bytes += piece.len();
+    /// Removes ascending rows in one pass over their range, which rewrites each page once.
+    fn remove(&mut self, keys: &[&[u8]]) -> Result<(), redb::Error> {
+        let (Some(&first), Some(&last)) = (keys.first(), keys.last()) else { return Ok(()) };
+        let (bucket, usage) = (self.bucket, &mut *self.usage);
+        let has_pieces = pieces::is_revision(bucket, last) || pieces::is_piece(bucket, last);
+        let after = has_pieces.then(|| pieces::after_pieces(last));
+        let end = after.as_ref().map_or(Bound::Included(last), |it| Bound::Excluded(&it[..]));
+        let (mut keys, mut count, mut bytes) = (keys.iter().copied().peekable(), 0, 0);
+        self.table.retain_in::<&[u8], _>((Bound::Included(first), end), |key, value| {
+            let row = pieces::row_key(bucket, key);
+            while keys.next_if(|key| *key < row).is_some() {}
+            if keys.peek() != Some(&row) {
+                return true;
+            }
+            if !pieces::is_piece(bucket, key) {
+                usage.subtract(key.len(), value.len());
+                return false;
+            }
+            (count, bytes) = (count + 1, bytes + value.len());
+            if pieces::remaining_bytes(key) == Some(value.len()) {
+                usage.subtract_split(std::mem::take(&mut bytes), std::mem::take(&mut count));
+            }
             false
         })?;
-        if count > 0 {
-            self.usage.subtract_split(bytes, count);
-        }
         Ok(())
     }
+}
+
+/// Whether few rows lie between two ascending keys of the key bucket.
+fn are_close(first: &[u8], second: &[u8]) -> bool {
+    let main = |key: &[u8]| key.first_chunk().copied().map(u64::from_be_bytes);
+    main(first).zip(main(second)).is_some_and(|(first, second)| second - first <= CLOSE_REVISIONS)
 }
 
 /// Passes the entries that store a row to `put`, in ascending order.

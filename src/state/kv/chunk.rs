@@ -5,7 +5,7 @@ use std::ops::Bound;
 use super::{
     history::{Found, History},
     index::Bounds,
-    revision::Rev,
+    revision::{Rev, RowKey},
 };
 
 /// A key and its history. The key is copied into its own allocation, so it never keeps a receive
@@ -14,6 +14,8 @@ use super::{
 pub(super) struct Entry {
     pub(super) key: Box<[u8]>,
     pub(super) history: History,
+    /// The lease of the last put, so that a list of keys needs no rows.
+    pub(super) lease: i64,
 }
 
 /// Adjacent keys, in order.
@@ -73,7 +75,8 @@ impl Chunk {
     }
 
     /// Records a put of the key at `position`.
-    pub(super) fn put(&mut self, position: usize, rev: Rev) -> Found {
+    pub(super) fn put(&mut self, position: usize, rev: Rev, lease: i64) -> Found {
+        self.entries[position].lease = lease;
         let found = self.entries[position].history.put(rev);
         if found.version == 1 {
             self.living += 1;
@@ -120,11 +123,11 @@ impl Chunk {
     }
 
     /// Prunes the histories from `position` on for a compaction at `at`.
-    pub(super) fn compact(&mut self, position: usize, at: i64, keep: &mut Vec<Rev>) {
+    pub(super) fn compact(&mut self, position: usize, at: i64, removed: &mut Vec<RowKey>) {
         let mut passed = 0;
         self.entries.retain_mut(|entry| {
             passed += 1;
-            passed <= position || !entry.history.compact(at, keep)
+            passed <= position || !entry.history.compact(at, removed)
         });
         if self.entries.len() < self.entries.capacity() / 2 {
             self.entries.shrink_to_fit();

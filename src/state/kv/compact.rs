@@ -1,12 +1,17 @@
 //! Incrementally deletes compacted revisions, first from the index and then from the backend. The
-//! node runs the steps between other work.
+//! index names the rows to delete, so the others are never read. The node runs the steps between
+//! other work.
 
-use std::{ops::Bound, ops::ControlFlow, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use backend::{Bucket, WriteBatch};
 use bytes::Bytes;
 
-use super::{Kv, Store, revision::Rev, tally::Tally};
+use super::{
+    Kv, Store,
+    revision::{Rev, RowKey},
+    tally::Tally,
+};
 use crate::error::StateError;
 
 /// The meta row that holds the revision of the last completed compaction.
@@ -30,14 +35,17 @@ pub enum CompactStep {
 pub(crate) struct Compaction {
     /// The revision of the last completed compaction.
     finished: i64,
+    /// Rows that the index does not name. Faults in stock etcd can leave a second tombstone.
+    strays: Vec<RowKey>,
     run: Option<Run>,
 }
 
 #[derive(Debug)]
 struct Run {
     target: i64,
-    /// The rows up to `target` that must be kept. Sorted once the index is pruned.
-    keep: Vec<Rev>,
+    /// The rows to delete. They are sorted once the index is pruned, because a tombstone must
+    /// outlast the rows before it in case of a crash.
+    removed: Vec<RowKey>,
     phase: Phase,
 }
 
@@ -45,13 +53,13 @@ struct Run {
 enum Phase {
     /// Histories after this key are still to be pruned.
     Index(Option<Box<[u8]>>),
-    /// Rows from this revision on are still to be scanned.
-    Rows(Rev),
+    /// This many rows have been deleted.
+    Rows(usize),
 }
 
 impl Compaction {
-    pub(crate) fn new(finished: i64) -> Self {
-        Self { finished, run: None }
+    pub(crate) fn new(finished: i64, strays: Vec<RowKey>) -> Self {
+        Self { finished, strays, run: None }
     }
 }
 
@@ -62,7 +70,7 @@ impl Kv {
         self.store().compaction.lock().finished
     }
 
-    /// Runs one step of the pending compaction, scanning up to `rows` rows without blocking readers
+    /// Runs one step of the pending compaction, deleting up to `rows` rows without blocking readers
     /// or the applier for long.
     ///
     /// `delivered` is the revision up to which all watchers have received their events. Events are
@@ -90,7 +98,7 @@ impl Store {
         tally: &Tally,
     ) -> Result<CompactStep, StateError> {
         let mut compaction = self.compaction.lock();
-        let Compaction { finished, run } = &mut *compaction;
+        let Compaction { finished, strays, run } = &mut *compaction;
         let ordered = self.compacted.load(Ordering::Acquire);
         if run.is_none() {
             if ordered <= *finished {
@@ -100,7 +108,8 @@ impl Store {
                 return Ok(CompactStep::More);
             }
             self.removing.store(ordered, Ordering::Release);
-            *run = Some(Run { target: ordered, keep: Vec::new(), phase: Phase::Index(None) });
+            let removed = strays.extract_if(.., |row| row.rev.main <= ordered).collect();
+            *run = Some(Run { target: ordered, removed, phase: Phase::Index(None) });
         }
         let Some(running) = run else { return Ok(CompactStep::Idle) };
         let next = match &running.phase {
@@ -109,13 +118,13 @@ impl Store {
                     running.target,
                     after.as_deref(),
                     PRUNE_STEPS,
-                    &mut running.keep,
+                    &mut running.removed,
                 );
                 if let Some(last) = last {
                     Phase::Index(Some(last))
                 } else {
-                    running.keep.sort_unstable();
-                    Phase::Rows(Rev::default())
+                    running.removed.sort_unstable();
+                    Phase::Rows(0)
                 }
             }
             Phase::Rows(from) => {
@@ -131,43 +140,21 @@ impl Store {
         Ok(CompactStep::More)
     }
 
-    /// Scans up to `rows` rows and deletes those that are not kept. Returns where to continue, or
-    /// `None` at the end. Completion is recorded in the same batch as the last deletions.
+    /// Deletes up to `rows` rows. Returns where to continue, or `None` at the end. Completion is
+    /// recorded in the same batch as the last deletions.
     fn remove_rows(
         &self,
         run: &Run,
-        from: Rev,
+        from: usize,
         rows: usize,
         tally: &Tally,
-    ) -> Result<Option<Rev>, StateError> {
-        let end = Rev::new(run.target.saturating_add(1), 0).encode();
-        let mut keep = run.keep[run.keep.partition_point(|rev| *rev < from)..].iter().peekable();
+    ) -> Result<Option<usize>, StateError> {
         let mut batch = WriteBatch::default();
-        let (mut seen, mut last) = (0, None);
-        let mut damaged = None;
-        self.backend.scan(
-            Bucket::Key,
-            Bound::Included(&from.encode()),
-            Bound::Excluded(&end),
-            &mut |key, _| {
-                let Some((rev, _)) = Rev::decode(key) else {
-                    damaged = Some(format!("key row {key:02x?}"));
-                    return ControlFlow::Break(());
-                };
-                while keep.next_if(|kept| **kept < rev).is_some() {}
-                if keep.peek() != Some(&&rev) {
-                    batch.delete(Bucket::Key, Bytes::copy_from_slice(key));
-                }
-                last = Some(Rev::new(rev.main, rev.sub + 1));
-                seen += 1;
-                if seen == rows { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            },
-        )?;
-        if let Some(what) = damaged {
-            return Err(StateError::Damaged(what));
+        for row in run.removed[from..].iter().take(rows) {
+            batch.delete(Bucket::Key, row.encode());
         }
         let removed = u64::try_from(batch.len()).unwrap_or(u64::MAX);
-        let next = if seen == rows { last } else { None };
+        let next = Some(from + batch.len()).filter(|next| *next < run.removed.len());
         if next.is_none() {
             let finished = Bytes::copy_from_slice(&Rev::new(run.target, 0).encode());
             batch.put(Bucket::Meta, Bytes::from_static(FINISHED_COMPACTION), finished);

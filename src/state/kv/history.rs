@@ -5,7 +5,7 @@
 
 use std::num::NonZeroI64;
 
-use super::revision::Rev;
+use super::revision::{Rev, RowKey};
 
 /// A key's state at some revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,17 +130,22 @@ impl History {
         rev.map_or(0, |rev| rev.main)
     }
 
-    /// Drops the revisions that a compaction at `at` makes unreadable, and adds the surviving row
-    /// to `keep`. Returns true if nothing is left and the key can be removed.
-    pub(crate) fn compact(&mut self, at: i64, keep: &mut Vec<Rev>) -> bool {
+    /// Whether `rev` is the key's last change.
+    pub(crate) fn is_newest(&self, rev: Rev) -> bool {
+        self.get(i64::MAX).is_some_and(|newest| newest.modified == rev)
+    }
+
+    /// Drops the revisions that a compaction at `at` makes unreadable, and adds their rows to
+    /// `removed`. Returns true if nothing is left and the key can be removed.
+    pub(crate) fn compact(&mut self, at: i64, removed: &mut Vec<RowKey>) -> bool {
         let (generation, position) = self.survivor(at);
-        if let Some(rev) = self.rev(generation, position) {
-            keep.push(rev);
-        }
         let Self::Many(generations) = self else { return false };
-        generations.drain(..generation);
+        for mut ended in generations.drain(..generation) {
+            removed.extend(ended.revs.pop().map(RowKey::tombstone));
+            removed.extend(ended.revs.into_iter().map(RowKey::put));
+        }
         if let Some(position) = position {
-            generations[0].revs.drain(..position);
+            removed.extend(generations[0].revs.drain(..position).map(RowKey::put));
         }
         if generations.len() == 1 && generations[0].revs.is_empty() {
             return true;

@@ -8,7 +8,7 @@ use std::{
 use super::{
     chunk::{self, Chunk, Entry},
     history::{Found, History},
-    revision::Rev,
+    revision::{Rev, RowKey},
 };
 
 /// Keys in byte order. Grouping them into [`Chunk`]s allows counting a range without visiting every
@@ -121,14 +121,14 @@ impl Index {
         self.chunk(key)?.get(key)?.get(at)
     }
 
-    pub(crate) fn put(&mut self, key: &[u8], rev: Rev) -> Found {
+    pub(crate) fn put(&mut self, key: &[u8], rev: Rev, lease: i64) -> Found {
         let chunk = self.chunk_mut(key);
         let position = match chunk.position(key) {
-            Ok(position) => return chunk.put(position, rev),
+            Ok(position) => return chunk.put(position, rev, lease),
             Err(position) => position,
         };
         let first = Found { modified: rev, created: rev.main, version: 1 };
-        let entry = Entry { key: Box::from(key), history: History::new(first) };
+        let entry = Entry { key: Box::from(key), history: History::new(first), lease };
         if let Some(behind) = chunk.insert(position, entry, rev)
             && let Some(least) = behind.entries().first()
         {
@@ -145,16 +145,16 @@ impl Index {
 
     /// Calls `visit` in key order for each key within the bounds that exists at `at`, examining at
     /// most `steps` entries. Returns the last key examined if the scan is incomplete.
-    pub(crate) fn walk<'i>(
+    pub(super) fn walk<'i>(
         &'i self,
         bounds: Bounds<'_>,
         at: i64,
         steps: usize,
-        visit: &mut dyn FnMut(&'i [u8], Found) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'i Entry, Found) -> ControlFlow<()>,
     ) -> Option<&'i [u8]> {
         for (passed, entry) in (1..).zip(self.between(bounds)) {
             if let Some(found) = entry.history.get(at)
-                && visit(&entry.key, found).is_break()
+                && visit(entry, found).is_break()
             {
                 return None;
             }
@@ -201,7 +201,7 @@ impl Index {
         at: i64,
         after: Option<&[u8]>,
         steps: usize,
-        keep: &mut Vec<Rev>,
+        removed: &mut Vec<RowKey>,
     ) -> Option<Box<[u8]>> {
         let first = after.and_then(|after| self.chunks.range::<[u8], _>(up_to(after)).next_back());
         let first = first.map_or_else(Box::default, |(least, _)| least.clone());
@@ -214,7 +214,7 @@ impl Index {
                 .map_or(0, |after| chunk.entries().partition_point(|entry| *entry.key <= *after));
             passed += chunk.entries().len() - position;
             let end = chunk.entries().last().map(|entry| entry.key.clone());
-            chunk.compact(position, at, keep);
+            chunk.compact(position, at, removed);
             if chunk.entries().len() < Chunk::KEYS_MAX / 4 {
                 small.push(least.clone());
             }
@@ -280,7 +280,7 @@ mod tests {
     fn filled(keys: &[&str]) -> Index {
         let mut index = Index::default();
         for (main, key) in (2..).zip(keys) {
-            index.put(key.as_bytes(), Rev::new(main, 0));
+            index.put(key.as_bytes(), Rev::new(main, 0), 0);
         }
         index
     }
@@ -290,8 +290,8 @@ mod tests {
         let span = Span::new(key.as_bytes(), end.as_bytes());
         let mut seen: Option<Vec<u8>> = None;
         while let Some(bounds) = span.bounds_after(seen.as_deref()) {
-            let last = index.walk(bounds, at, 2, &mut |key, _| {
-                names.push(String::from_utf8(key.to_vec()).unwrap());
+            let last = index.walk(bounds, at, 2, &mut |entry, _| {
+                names.push(String::from_utf8(entry.key.to_vec()).unwrap());
                 ControlFlow::Continue(())
             });
             match last {
@@ -342,7 +342,7 @@ mod tests {
             if main > 1500 && random.random_ratio(2, 3) {
                 assert_eq!(index.tombstone(key.as_bytes(), Rev::new(main, 0)), living.remove(&key));
             } else {
-                index.put(key.as_bytes(), Rev::new(main, 0));
+                index.put(key.as_bytes(), Rev::new(main, 0), 0);
                 living.insert(key);
             }
             if main % 4000 == 0 {
@@ -373,17 +373,17 @@ mod tests {
     fn compaction_in_steps_prunes_every_key_once() {
         let mut index = filled(&["a", "b", "c", "d", "e"]);
         assert!(index.tombstone(b"b", Rev::new(7, 0)) && index.tombstone(b"c", Rev::new(8, 0)));
-        index.put(b"d", Rev::new(9, 0));
-        let mut keep = Vec::new();
+        index.put(b"d", Rev::new(9, 0), 0);
+        let mut removed = Vec::new();
         let mut last: Option<Box<[u8]>> = None;
         loop {
-            last = index.compact(9, last.as_deref(), 2, &mut keep);
+            last = index.compact(9, last.as_deref(), 2, &mut removed);
             if last.is_none() {
                 break;
             }
         }
-        keep.sort_unstable();
-        assert_eq!(keep, [2, 6, 9].map(|main| Rev::new(main, 0)));
+        removed.sort_unstable();
+        assert!(removed.iter().map(|row| row.rev.main).eq([3, 4, 5, 7, 8]));
         let keys: usize = index.chunks.values().map(|chunk| chunk.entries().len()).sum();
         assert_eq!(keys, 3);
     }

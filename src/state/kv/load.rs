@@ -24,7 +24,7 @@ use super::{
     compact::{Compaction, FINISHED_COMPACTION},
     index::Index,
     record::Outline,
-    revision::Rev,
+    revision::{Rev, RowKey},
     write::SCHEDULED_COMPACTION,
 };
 use crate::{
@@ -50,7 +50,7 @@ impl Store {
     ) -> Result<Self, StateError> {
         let finished = stored_revision(&backend, FINISHED_COMPACTION)?.unwrap_or(NEVER_COMPACTED);
         let scheduled = stored_revision(&backend, SCHEDULED_COMPACTION)?.unwrap_or(finished);
-        let LoadedKeys { index, bindings, revision } = match keys {
+        let LoadedKeys { index, bindings, strays, revision } = match keys {
             Some(keys) => keys,
             None => LoadedKeys::read(|visit| {
                 Ok(backend.scan(Bucket::Key, Bound::Unbounded, Bound::Unbounded, visit)?)
@@ -67,7 +67,7 @@ impl Store {
             // An interrupted compaction is resumed by the next step.
             compacted: AtomicI64::new(scheduled.max(finished)),
             removing: AtomicI64::new(scheduled.max(finished)),
-            compaction: Mutex::new(Compaction::new(finished)),
+            compaction: Mutex::new(Compaction::new(finished, strays)),
         })
     }
 }
@@ -86,6 +86,7 @@ pub(crate) fn stored_revision(backend: &Backend, name: &[u8]) -> Result<Option<i
 pub struct LoadedKeys {
     index: Index,
     bindings: Bindings,
+    strays: Vec<RowKey>,
     /// The revision of the last row.
     revision: i64,
 }
@@ -135,9 +136,10 @@ impl LoadedKeys {
         Ok(Self::new(keys, revision?))
     }
 
-    fn new(keys: Keys, revision: i64) -> Self {
+    fn new(mut keys: Keys, revision: i64) -> Self {
+        let strays = mem::take(&mut keys.strays);
         let (index, bindings) = keys.finish();
-        Self { index, bindings, revision }
+        Self { index, bindings, strays, revision }
     }
 }
 

@@ -20,7 +20,7 @@ use super::{
 use crate::error::{ApiError, StateError};
 
 /// Keys visited under one lock of the index, before the applier gets a turn.
-const WALK_STEPS: usize = 2048;
+pub(super) const WALK_STEPS: usize = 2048;
 
 /// The bytes of a record's key and value.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +101,20 @@ impl View<'_> {
         }
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         let order = Order::of(request);
+        let by_value = matches!(order, Order::Sorted { by: SortTarget::Value, .. });
+        // The first few keys in another order are cheaper to read than all keys are to copy.
+        if request.keys_only && !by_value && (order == Order::Natural || limit.is_none()) {
+            (response.kvs, response.more) = self.keys(
+                span,
+                at,
+                &|found| passes(request, found),
+                limit.unwrap_or(usize::MAX),
+                keep,
+            )?;
+            response.count = self.count(span, at)?;
+            sort(&mut response.kvs, order, |kv| (kv.version, kv.create_revision, kv.mod_revision));
+            return Ok(response);
+        }
         // Fetch one extra key to learn whether there are more.
         let desired = match limit {
             Some(limit) if limits_first(request) => limit.saturating_add(1),
@@ -114,9 +128,8 @@ impl View<'_> {
             if found.len() < desired { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         response.count = if found.len() < desired { passed } else { self.count(span, at)? };
-        let by_value = matches!(order, Order::Sorted { by: SortTarget::Value, .. });
         if !by_value {
-            sort_found(&mut found, order);
+            sort(&mut found, order, |it| (it.version, it.created, it.modified.main));
             response.more = truncate(&mut found, limit);
         }
         for found in &found {
@@ -204,9 +217,9 @@ impl View<'_> {
             return Ok(count);
         }
         self.in_steps(span, at, &mut |index, bounds| {
-            let last = index.walk(bounds, at, WALK_STEPS, &mut |key, found| {
+            let last = index.walk(bounds, at, WALK_STEPS, &mut |entry, found| {
                 count += 1;
-                visit(key, found)
+                visit(&entry.key, found)
             });
             last.map(<[u8]>::to_vec)
         })?;
@@ -225,7 +238,7 @@ impl View<'_> {
 
     /// Runs `step` repeatedly, locking the index each time. Each step starts after the key that the
     /// previous one returned.
-    fn in_steps(
+    pub(super) fn in_steps(
         &self,
         span: Span<'_>,
         at: i64,
@@ -269,12 +282,13 @@ fn truncate<T>(list: &mut Vec<T>, limit: Option<usize>) -> bool {
     }
 }
 
-fn sort_found(found: &mut [Found], order: Order) {
+/// `fields` returns the version, and the revisions of the creation and of the last change.
+fn sort<T>(found: &mut [T], order: Order, fields: impl Fn(&T) -> (i64, i64, i64)) {
     let Order::Sorted { by, descending } = order else { return };
-    let compare = |a: &Found, b: &Found| match by {
-        SortTarget::Version => a.version.cmp(&b.version),
-        SortTarget::Create => a.created.cmp(&b.created),
-        SortTarget::Mod => a.modified.main.cmp(&b.modified.main),
+    let compare = |a: &T, b: &T| match by {
+        SortTarget::Version => fields(a).0.cmp(&fields(b).0),
+        SortTarget::Create => fields(a).1.cmp(&fields(b).1),
+        SortTarget::Mod => fields(a).2.cmp(&fields(b).2),
         // In key order already.
         SortTarget::Key | SortTarget::Value => Ordering::Equal,
     };

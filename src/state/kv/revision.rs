@@ -47,6 +47,31 @@ impl Rev {
     }
 }
 
+/// Identifies a row, in the order of the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RowKey {
+    pub(crate) rev: Rev,
+    is_tombstone: bool,
+}
+
+impl RowKey {
+    pub(crate) const fn put(rev: Rev) -> Self {
+        Self { rev, is_tombstone: false }
+    }
+
+    pub(crate) const fn tombstone(rev: Rev) -> Self {
+        Self { rev, is_tombstone: true }
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        if self.is_tombstone {
+            self.rev.encode_tombstone().into()
+        } else {
+            self.rev.encode().into()
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -273,7 +273,7 @@ impl<'w> Transaction<'w> {
             }
         }
         let rev = self.next_rev();
-        let found = self.writer.store.index.write().put(&request.key, rev);
+        let found = self.writer.store.index.write().put(&request.key, rev, lease);
         self.writer.put_bytes += request.key.len() + value.len();
         let row = record::encode(&KeyValue {
             key: request.key.clone(),

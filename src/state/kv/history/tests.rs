@@ -14,9 +14,10 @@ fn sample() -> History {
 
 fn compacted(at: i64) -> (History, bool, Vec<i64>) {
     let mut history = sample();
-    let mut keep = Vec::new();
-    let gone = history.compact(at, &mut keep);
-    (history, gone, keep.iter().map(|rev| rev.main).collect())
+    let mut removed = Vec::new();
+    let gone = history.compact(at, &mut removed);
+    let kept = (1..=at.min(5)).filter(|main| removed.iter().all(|row| row.rev.main != *main));
+    (history, gone, kept.collect())
 }
 
 #[test]
@@ -70,9 +71,9 @@ fn a_compacted_history_shrinks_back_to_the_common_case() {
     for main in 3..10 {
         history.put(Rev::new(main, 1));
     }
-    let mut keep = Vec::new();
-    assert!(!history.compact(20, &mut keep));
-    assert_eq!(keep, [Rev::new(9, 1)]);
+    let mut removed = Vec::new();
+    assert!(!history.compact(20, &mut removed));
+    assert!(removed.iter().map(|row| row.rev.main).eq(2..9));
     assert!(matches!(history, History::One { version: 8, created: 2, sub: 1, .. }));
     assert_eq!(history.get(8), None);
     assert_eq!(history.get(9).map(|found| found.version), Some(8));
@@ -93,9 +94,9 @@ fn a_history_found_to_start_with_a_tombstone_is_a_deleted_key() {
     assert_eq!(history.get(7), None);
     assert!(!history.tombstone(Rev::new(8, 0)));
     assert_eq!(history.put(Rev::new(8, 0)).created, 8);
-    let mut keep = Vec::new();
-    assert!(!history.compact(8, &mut keep));
-    assert_eq!(keep, [Rev::new(8, 0)]);
+    let mut removed = Vec::new();
+    assert!(!history.compact(8, &mut removed));
+    assert_eq!(removed, [RowKey::tombstone(Rev::new(7, 2))]);
 }
 
 #[test]
@@ -104,8 +105,8 @@ fn a_key_deleted_and_recreated_in_one_transaction_survives_compaction() {
     assert!(history.tombstone(Rev::new(3, 0)));
     history.put(Rev::new(3, 1));
     assert_eq!(history.kept(3), Some(Rev::new(3, 1)));
-    let mut keep = Vec::new();
-    assert!(!history.compact(3, &mut keep));
-    assert_eq!(keep, [Rev::new(3, 1)]);
+    let mut removed = Vec::new();
+    assert!(!history.compact(3, &mut removed));
+    assert_eq!(removed, [RowKey::tombstone(Rev::new(3, 0)), RowKey::put(Rev::new(2, 0))]);
     assert_eq!(history.get(3).map(|found| found.version), Some(1));
 }

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, mem, sync::Arc};
 
 use super::batch::{Batch, Row};
 use crate::{
-    kv::{chunk::Entry, history::History, index::Index},
+    kv::{chunk::Entry, history::History, index::Index, revision::RowKey},
     lease::Bindings,
 };
 
@@ -16,6 +16,8 @@ const BLOCK_KEYS_MAX: usize = if cfg!(test) { 16 } else { 512 };
 pub(super) struct Keys {
     /// None is empty. A merge frees each block as it fills the next, so the list never exists twice.
     blocks: Vec<Block>,
+    /// Tombstones of keys that were already deleted. No history records them.
+    pub(super) strays: Vec<RowKey>,
 }
 
 /// Adjacent keys. Their bytes share one allocation, so a merge reads memory sequentially and rarely
@@ -44,11 +46,11 @@ impl KeyState {
         Self { history, lease: row.lease }
     }
 
-    fn update(&mut self, row: &Row) {
-        if row.is_tombstone {
-            self.history.tombstone(row.found.modified);
-        } else {
+    fn update(&mut self, row: &Row, strays: &mut Vec<RowKey>) {
+        if !row.is_tombstone {
             self.history.put(row.found.modified);
+        } else if !self.history.tombstone(row.found.modified) {
+            strays.push(RowKey::tombstone(row.found.modified));
         }
         self.lease = row.lease;
     }
@@ -83,7 +85,7 @@ impl Keys {
                 while let Some(&(key, row)) = rows.peek() {
                     match key.cmp(old) {
                         Ordering::Less => self.add(key, row),
-                        Ordering::Equal => state.update(row),
+                        Ordering::Equal => state.update(row, &mut self.strays),
                         Ordering::Greater => break,
                     }
                     rows.next();
@@ -99,7 +101,7 @@ impl Keys {
     /// Adds a row of the last key, or of a new key after it.
     fn add(&mut self, key: &[u8], row: &Row) {
         match self.blocks.last_mut().and_then(Block::last) {
-            Some((last, state)) if last == key => state.update(row),
+            Some((last, state)) if last == key => state.update(row, &mut self.strays),
             _ => self.push(key, KeyState::new(row)),
         }
     }
@@ -127,7 +129,7 @@ impl Keys {
         let entries = self.blocks.into_iter().flat_map(|block| {
             let mut entries = Vec::with_capacity(block.keys.len());
             block.drain(|key, KeyState { history, lease }| {
-                entries.push(Entry { key: Box::from(key), history });
+                entries.push(Entry { key: Box::from(key), history, lease });
                 if lease != 0 {
                     bindings.push((Arc::from(key), lease));
                 }

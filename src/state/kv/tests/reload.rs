@@ -60,6 +60,14 @@ fn assert_same(running: &Bench, reloaded: &Bench, seed: u64) {
     }
     for at in [oldest, oldest.midpoint(newest), newest] {
         assert!(read(reloaded, at, false) == read(running, at, false), "seed {seed}, at {at}");
+        let mut keys = RangeRequest { revision: at, keys_only: true, ..Default::default() };
+        (keys.key, keys.range_end) = ("\0".into(), "\0".into());
+        // The values are empty, so the index must give exactly the rows, with their leases.
+        let rows = read(running, at, false);
+        for kv in [&expected.kv, &found.kv] {
+            assert!(kv.range(&keys).unwrap() == rows, "seed {seed}, at {at}");
+            assert!(kv.range_page(&keys, 5000, usize::MAX).unwrap().kvs == rows.kvs, "seed {seed}");
+        }
     }
     assert_eq!(found.kv.counts().keys, expected.kv.counts().keys, "seed {seed}");
     for id in LEASES {
@@ -99,4 +107,36 @@ fn a_reloaded_store_equals_the_one_that_wrote_the_rows() {
         }
         assert!(benches[0].machine.kv.counts().keys > 256, "seed {seed} fills only one chunk");
     }
+}
+
+#[test]
+fn a_compaction_leaves_only_the_live_rows_even_after_a_second_tombstone() {
+    use std::ops::{Bound::Unbounded, ControlFlow};
+
+    let (mut bench, mut random) = (Bench::new(), StdRng::seed_from_u64(1));
+    for step in 0..500 {
+        drop(bench.apply(request(&mut random, step % 40, 1)));
+    }
+    bench.machine.finish_batch().unwrap();
+    let (mut batch, revision) = (backend::WriteBatch::new(), bench.machine.kv.revision());
+    for main in [revision + 1, revision + 2] {
+        let key = crate::kv::Rev::new(main, 0).encode_tombstone().to_vec();
+        batch.put(backend::Bucket::Key, key, "\n\x04gone");
+    }
+    bench.backend.write(batch).unwrap();
+    bench.reopen();
+    let put = Some(PutRequest { key: "last".into(), ..Default::default() });
+    bench.apply(InternalRaftRequest { put, ..Default::default() }).unwrap();
+    let compaction = Some(CompactionRequest { revision: revision + 3, physical: false });
+    bench.apply(InternalRaftRequest { compaction, ..Default::default() }).unwrap();
+    bench.machine.finish_batch().unwrap();
+    while bench.machine.kv.compact_step(7, i64::MAX).unwrap() != CompactStep::Idle {}
+    bench.reopen();
+    let mut rows = 0;
+    let mut count = |_: &[u8], _: &[u8]| {
+        rows += 1;
+        ControlFlow::Continue(())
+    };
+    bench.backend.scan(backend::Bucket::Key, Unbounded, Unbounded, &mut count).unwrap();
+    assert_eq!(rows, read(&bench, 0, false).kvs.len());
 }
