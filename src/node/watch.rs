@@ -9,10 +9,12 @@
 //! There is no event queue between the store and the watchers: delivery reads the store's own rows.
 //! The apply thread only wakes the delivery thread, and only if there are synced watchers.
 
+pub(crate) mod content;
 mod groups;
 mod intervals;
 mod keys;
 mod outbox;
+mod page;
 mod span;
 
 use std::sync::{
@@ -29,10 +31,12 @@ use wire::etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType};
 pub(crate) use self::{
     groups::{Census, Owner, WatchOptions},
     outbox::{End, Events, Outbox, Reply},
+    page::{PAGE_BYTES_MAX, previous},
 };
 use self::{
     groups::{Groups, NewWatch},
     outbox::Tally,
+    page::Page,
     span::Span,
 };
 
@@ -213,7 +217,11 @@ impl Hub {
                 (groups.position() + 1, revision)
             };
             match self.kv.events(from, revision) {
-                Ok(page) => self.permitted_groups().dispatch(&page),
+                Ok(page) => {
+                    let requested = self.groups.lock().requested_by_synced(&page);
+                    let page = Page::read(&self.kv, page, &requested);
+                    self.permitted_groups().dispatch(&page);
+                }
                 Err(EventsError::Removed) => self.groups.lock().lose_history(revision),
                 // The member is stopping.
                 Err(EventsError::Closed) => return Ok(from - 1),
@@ -241,7 +249,11 @@ impl Hub {
             (from, groups.position())
         };
         match self.kv.events(from, to) {
-            Ok(page) => while self.permitted_groups().catch_up(&page, self.kv.revision()) {},
+            Ok(page) => {
+                let requested = self.groups.lock().requested_by_unsynced(&page);
+                let page = Page::read(&self.kv, page, &requested);
+                while self.permitted_groups().catch_up(&page, self.kv.revision()) {}
+            }
             // The next round cancels the affected watchers.
             Err(EventsError::Removed) => {}
             Err(EventsError::Closed) => return Ok(false),

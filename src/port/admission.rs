@@ -31,9 +31,9 @@ pub use self::machine::{
     LEASE_REQUESTS_MIN, METRICS, PEERS, Shares, TooFewDescriptors, shares_of_machine,
 };
 
-pub(crate) use self::reservation::{AsJson, Delivery, SMALL_BYTES_MAX};
+pub(crate) use self::reservation::{AsJson, SMALL_BYTES_MAX};
 pub use self::{
-    reservation::Reservation,
+    reservation::{Delivery, Reservation},
     turns::{Origin, Turn, Turns},
 };
 

@@ -23,7 +23,7 @@ use self::{
     frames::{Frame, Walker},
     pings::Pings,
 };
-use crate::unread::{Unread, frame_bytes};
+use crate::unread::{Frames, Unread};
 
 /// Time limit for the first bytes of a connection and, in HTTP/2, for the settings, each frame and
 /// each header block.
@@ -103,11 +103,11 @@ impl<S> Guarded<S> {
         }
         let Opening::Http2 { frames, is_continued } = &mut self.opening else { return false };
         let (pings, deadline, now) = (&mut self.pings, &mut self.deadline, Instant::now());
-        let mut request_bytes = 0;
+        let mut requests = Frames::default();
         frames.walk(bytes, |frame| {
             pings.received(frame, now);
             if frame.kind == DATA {
-                request_bytes += frame_bytes(frame.length);
+                requests.add(frame.length);
             }
             if !*is_continued {
                 *deadline = None;
@@ -118,7 +118,7 @@ impl<S> Guarded<S> {
         if !*is_continued && frames.is_between_frames() {
             *deadline = None;
         }
-        self.unread.arrived(request_bytes);
+        self.unread.arrived(requests);
         self.pings.are_too_many()
     }
 

@@ -40,7 +40,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout, timeout_at},
 };
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 pub use self::dialect::Dialect;
 use self::{
@@ -241,7 +241,7 @@ struct Started {
     /// `None` if the request was empty, in which case etcd sends no metadata.
     head: Option<tonic::metadata::MetadataMap>,
     first: Option<Bytes>,
-    messages: Streaming<Bytes>,
+    messages: call::Responses,
 }
 
 /// Starts a streaming call and waits for its first response.
@@ -331,7 +331,7 @@ fn lines(
     dialect: Dialect,
     method: &'static Method,
     first: Option<Bytes>,
-    messages: Streaming<Bytes>,
+    messages: call::Responses,
     deadline: Option<Instant>,
     account: Option<Account>,
 ) -> impl tokio_stream::Stream<Item = Result<Bytes, Status>> {

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
 
 use crate::{
-    admission::{Account, CALL_BYTES, Charge, Delivery, Reason},
+    admission::{Account, CALL_BYTES, Charge, Delivery, Reason, SMALL_BYTES_MAX},
     compat::is_grpc,
     large::Large,
     messages::Messages,
@@ -34,6 +34,8 @@ const CLIENT_STREAMS: [&str; 2] =
     ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 /// The maximum charge for a body that is not gRPC. The gateway keeps only one JSON value at a time.
 const PLAIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The gateway keeps no buffer between messages, and the encoders behind it keep at most this.
+const GATEWAY_BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The HTTP server's memory overhead per response chunk.
 const CHUNK_BYTES: usize = 256;
 
@@ -48,6 +50,7 @@ pub(super) fn call<D: DirectServices>(
     let call = Arc::new(Mutex::new(account.charge(CALL_BYTES)));
     request.extensions_mut().insert(account.clone());
     let messages = is_grpc(request.headers()).then(Messages::default);
+    let buffer_max = if messages.is_some() { usize::MAX } else { GATEWAY_BUFFER_BYTES_MAX };
     let is_stream = CLIENT_STREAMS.contains(&request.uri().path());
     let is_http2 = request.version() == Version::HTTP_2;
     let request = request.map(|body| RequestBody {
@@ -61,13 +64,14 @@ pub(super) fn call<D: DirectServices>(
         deadline: None,
         account: account.clone(),
     });
-    routes.call(request.map(Body::new)).map_ok(|mut response| {
+    routes.call(request.map(Body::new)).map_ok(move |mut response| {
         let large = response.extensions_mut().remove::<Large>();
         let delivery = large.and_then(Large::deliver).map(Arc::new);
         let encoder = account.charge(0);
         response.map(|body| ResponseBody {
             body,
             largest: 0,
+            buffer_max,
             encoder,
             delivery,
             account,
@@ -170,6 +174,7 @@ pub(super) struct ResponseBody {
     largest: usize,
     /// A stream's encoder keeps a buffer of that size while it waits for more.
     encoder: Charge,
+    buffer_max: usize,
     /// Shared with the chunks, which outlive this body.
     delivery: Option<Arc<Delivery>>,
     _call: Arc<Mutex<Charge>>,
@@ -185,13 +190,15 @@ impl http_body::Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Unsent>, axum::Error>>> {
         let this = self.get_mut();
         let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
-            this.encoder.set(this.largest);
+            this.encoder.set(this.largest.min(this.buffer_max));
             return Poll::Pending;
         };
         let unsent = |bytes: Bytes| {
             this.largest = this.largest.max(bytes.len());
             let _charge = this.account.charge(bytes.len() + CHUNK_BYTES);
-            Unsent { bytes, _charge, delivery: this.delivery.clone() }
+            let is_large = this.delivery.is_some() || bytes.len() > SMALL_BYTES_MAX;
+            let progress = is_large.then(|| this.account.clone());
+            Unsent { bytes, _charge, _delivery: this.delivery.clone(), progress }
         };
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(unsent))))
     }
@@ -210,7 +217,9 @@ impl http_body::Body for ResponseBody {
 pub(super) struct Unsent {
     bytes: Bytes,
     _charge: Charge,
-    delivery: Option<Arc<Delivery>>,
+    _delivery: Option<Arc<Delivery>>,
+    /// Set for a part of a large response.
+    progress: Option<Account>,
 }
 
 impl Buf for Unsent {
@@ -224,8 +233,8 @@ impl Buf for Unsent {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
-        if let Some(delivery) = &self.delivery {
-            delivery.advance(count);
+        if let Some(account) = &self.progress {
+            account.count_delivered(count);
         }
     }
 }

@@ -8,16 +8,14 @@ use parking_lot::Mutex;
 
 use crate::admission::{Account, Charge};
 
-/// Flow-control window of a connection.
-pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// Flow-control window of a stream. h2 closes a connection once its buffered small frames, at
-/// [`FRAME_BYTES_MIN`] each, fill half of the connection window. A stream full of lease renewals
-/// must stay below that.
-pub(super) const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+/// Flow-control window of a stream. A value of 1 MiB arrives in one round trip, and the largest
+/// request that etcd accepts by default in two.
+pub(super) const STREAM_WINDOW_BYTES: u32 = (1024 + 64) * 1024;
+/// Flow-control window of a connection. h2 closes a connection once its buffered small frames, at
+/// [`FRAME_BYTES_MIN`] each, fill half of this. A stream full of lease renewals must stay below that.
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
 /// The memory that h2 uses for a frame, however small.
 const FRAME_BYTES_MIN: usize = 256;
-/// The most that can be buffered: the connection window, plus half as much in small frames.
-const WAITING_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// The charge is rounded down to this, so ordinary requests do not change it.
 const STEP_BYTES: usize = 64 * 1024;
 
@@ -33,14 +31,36 @@ pub(super) struct Reader(Unread);
 struct Waiting {
     /// Overestimates by the frames that arrived for finished calls. Reset when the last reader is
     /// dropped.
-    bytes: usize,
+    frames: Frames,
     readers: usize,
     charge: Charge,
 }
 
-/// Returns the charge for a frame with a payload of `length` bytes.
-pub(super) fn frame_bytes(length: usize) -> usize {
-    if length == 0 { 0 } else { length.max(FRAME_BYTES_MIN) }
+/// The memory of some frames.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Frames {
+    payload: usize,
+    /// What small frames use beyond their payload.
+    overhead: usize,
+}
+
+impl Frames {
+    /// Adds a frame with a payload of `length` bytes.
+    pub(super) fn add(&mut self, length: usize) {
+        self.payload += length;
+        self.overhead += overhead(length);
+    }
+
+    /// Limits an estimate to what the windows of this many calls can hold.
+    fn within_windows(self, calls: usize) -> Self {
+        let (stream, all) = (STREAM_WINDOW_BYTES as usize, CONNECTION_WINDOW_BYTES as usize);
+        let payload = self.payload.min(calls.saturating_mul(stream)).min(all);
+        Self { payload, overhead: if calls == 0 { 0 } else { self.overhead.min(all / 2) } }
+    }
+}
+
+fn overhead(length: usize) -> usize {
+    if length == 0 { 0 } else { FRAME_BYTES_MIN.saturating_sub(length) }
 }
 
 impl Unread {
@@ -49,11 +69,14 @@ impl Unread {
         Self(Arc::new(Mutex::new(Waiting { charge, ..Waiting::default() })))
     }
 
-    /// Records frames read from the socket, measured by [`frame_bytes`]. Their calls may not have
-    /// started yet.
-    pub(super) fn arrived(&self, bytes: usize) {
-        if bytes > 0 {
-            self.change(|waiting| waiting.bytes = (waiting.bytes + bytes).min(WAITING_BYTES_MAX));
+    /// Records frames read from the socket. Their calls may not have started yet.
+    pub(super) fn arrived(&self, arrived: Frames) {
+        if arrived.payload > 0 {
+            self.change(|Waiting { frames, .. }| {
+                frames.payload += arrived.payload;
+                frames.overhead += arrived.overhead;
+                *frames = frames.within_windows(usize::MAX);
+            });
         }
     }
 
@@ -65,7 +88,8 @@ impl Unread {
     fn change(&self, change: impl FnOnce(&mut Waiting)) {
         let mut waiting = self.0.lock();
         change(&mut waiting);
-        let bytes = if waiting.readers == 0 { 0 } else { waiting.bytes };
+        let Frames { payload, overhead } = waiting.frames.within_windows(waiting.readers);
+        let bytes = payload + overhead;
         waiting.charge.set(bytes - bytes % STEP_BYTES);
     }
 }
@@ -73,7 +97,10 @@ impl Unread {
 impl Reader {
     /// Records that the call has read a frame with a payload of `length` bytes.
     pub(super) fn has_read(&self, length: usize) {
-        self.0.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(frame_bytes(length)));
+        self.0.change(|Waiting { frames, .. }| {
+            frames.payload = frames.payload.saturating_sub(length);
+            frames.overhead = frames.overhead.saturating_sub(overhead(length));
+        });
     }
 }
 
@@ -82,7 +109,7 @@ impl Drop for Reader {
         self.0.change(|waiting| {
             waiting.readers -= 1;
             if waiting.readers == 0 {
-                waiting.bytes = 0;
+                waiting.frames = Frames::default();
             }
         });
     }
@@ -92,6 +119,12 @@ impl Drop for Reader {
 mod tests {
     use super::*;
 
+    fn frames(count: usize, length: usize) -> Frames {
+        let mut frames = Frames::default();
+        (0..count).for_each(|_| frames.add(length));
+        frames
+    }
+
     fn charged(unread: &Unread) -> usize {
         unread.0.lock().charge.bytes()
     }
@@ -99,7 +132,7 @@ mod tests {
     #[test]
     fn frames_count_from_the_start_of_their_call_until_they_are_read() {
         let unread = Unread::default();
-        unread.arrived(1024 * frame_bytes(15));
+        unread.arrived(frames(1024, 15));
         assert_eq!(charged(&unread), 0);
         let reader = unread.reader();
         assert_eq!(charged(&unread), 256 * 1024);
@@ -111,8 +144,8 @@ mod tests {
     fn discarded_frames_count_within_bounds_and_only_until_the_last_call_ends() {
         let unread = Unread::default();
         let reader = unread.reader();
-        unread.arrived(10 * WAITING_BYTES_MAX);
-        assert_eq!(charged(&unread), WAITING_BYTES_MAX);
+        unread.arrived(frames(10_000, 16_384));
+        assert_eq!(charged(&unread), STREAM_WINDOW_BYTES as usize);
         drop(reader);
         let _next = unread.reader();
         assert_eq!(charged(&unread), 0);

@@ -87,7 +87,28 @@ struct Permitted {
     write: KeyRanges,
 }
 
+/// The keys that a user could read at some time. `None` means all.
+#[derive(Debug)]
+pub struct Readable(Option<KeyRanges>);
+
+impl Readable {
+    /// Whether every key of `other` is readable.
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        self.0.as_ref().is_none_or(|own| other.0.as_ref().is_some_and(|other| own.include(other)))
+    }
+}
+
 impl Auth {
+    /// The keys that `user` may read now.
+    #[must_use]
+    pub fn readable(&self, user: &[u8]) -> Readable {
+        let store = self.store.read();
+        let permitted = store.permitted.get(user);
+        let is_limited = store.enabled && !permitted.is_some_and(|it| it.everything);
+        Readable(is_limited.then(|| permitted.map(|it| it.read.clone()).unwrap_or_default()))
+    }
+
     /// Whether authentication is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {

@@ -24,8 +24,9 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use port::admission::{Account, Charge};
-use state::Auth;
+use state::{Auth, Readable};
 
 pub(crate) use self::watcher::{Owner, WatchOptions};
 use self::watcher::{Stream, Watcher, WatcherState};
@@ -53,7 +54,11 @@ pub(super) struct Groups {
     auth: Arc<Auth>,
     /// The auth revision and switch for which all watchers were last checked.
     checked_auth: (u64, bool),
+    /// For each user with watchers: their number, and what the user could read at that check.
+    owners: HashMap<Bytes, (usize, Readable)>,
     watchers: HashMap<Number, Watcher>,
+    /// The number of watchers that need previous values.
+    with_previous: usize,
     streams: HashMap<Number, Stream>,
     synced: KeyIndex,
     unsynced: BTreeSet<(i64, Number)>,
@@ -74,7 +79,9 @@ impl Groups {
         Self {
             auth,
             checked_auth: (0, false),
+            owners: HashMap::new(),
             watchers: HashMap::new(),
+            with_previous: 0,
             streams: HashMap::new(),
             synced: KeyIndex::default(),
             unsynced: BTreeSet::new(),
@@ -157,6 +164,8 @@ impl Groups {
             state: WatcherState::Ended,
             quiet: true,
         };
+        self.add_owner(&watcher.owner);
+        self.with_previous += usize::from(watcher.options.prev_kv);
         self.watchers.insert(number, watcher);
         self.settle(number);
         // Access may have been removed since the request was permitted.
@@ -174,6 +183,8 @@ impl Groups {
     fn forget(&mut self, number: Number) {
         self.set_state(number, WatcherState::Ended);
         let Some(watcher) = self.watchers.remove(&number) else { return };
+        self.remove_owner(&watcher.owner);
+        self.with_previous -= usize::from(watcher.options.prev_kv);
         if let Some(stream) = self.streams.get_mut(&watcher.stream) {
             stream.reporting.remove(&number);
             stream.charge.set(stream.charge.bytes() - WATCHER_BYTES - watcher.span.bytes());

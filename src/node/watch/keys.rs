@@ -2,9 +2,11 @@
 //! Lookups do not scan unrelated watchers.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
+
+use wire::mvccpb::Event;
 
 use super::{
     intervals::Intervals,
@@ -50,13 +52,21 @@ impl Numbers {
         }
     }
 
-    fn visit(&self, visit: &mut dyn FnMut(Number)) {
-        match self {
-            Self::None => {}
-            Self::One(number) => visit(*number),
-            Self::Many(all) => all.iter().copied().for_each(visit),
-        }
+    fn iter(&self) -> impl Iterator<Item = Number> {
+        let (one, many) = match self {
+            Self::None => (None, None),
+            Self::One(number) => (Some(number), None),
+            Self::Many(all) => (None, Some(all)),
+        };
+        one.into_iter().chain(many.into_iter().flatten()).copied()
     }
+}
+
+/// The watchers of one key or range, and the positions of the events in it.
+#[derive(Debug)]
+pub(super) struct Match {
+    pub(super) watchers: Vec<Number>,
+    pub(super) events: Vec<usize>,
 }
 
 /// Watchers indexed by key or range.
@@ -90,12 +100,21 @@ impl KeyIndex {
         }
     }
 
-    /// Calls `visit` with each watcher of a key.
-    pub(super) fn watchers_of(&self, key: &[u8], visit: &mut dyn FnMut(Number)) {
-        if let Some(numbers) = self.points.get(key) {
-            numbers.visit(visit);
+    /// Finds the watchers of `events`. Those of one key or range are visited once, not per event.
+    pub(super) fn matching(&self, events: &[Event]) -> Vec<Match> {
+        let mut by_first_watcher = BTreeMap::new();
+        for (at, event) in events.iter().enumerate() {
+            let Some(kv) = &event.kv else { continue };
+            let mut add = |numbers: &Numbers| {
+                let new = || Match { watchers: numbers.iter().collect(), events: Vec::new() };
+                by_first_watcher.entry(numbers.iter().next()).or_insert_with(new).events.push(at);
+            };
+            if let Some(numbers) = self.points.get(&kv.key[..]) {
+                add(numbers);
+            }
+            self.ranges.stab(&kv.key, &mut add);
         }
-        self.ranges.stab(key, &mut |numbers| numbers.visit(visit));
+        by_first_watcher.into_values().collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {

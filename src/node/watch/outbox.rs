@@ -12,13 +12,16 @@ use std::{
 
 use parking_lot::Mutex;
 use port::admission::Charge;
-use prost::Message;
 use state::ApiError;
 use tokio::sync::Notify;
-use wire::mvccpb::Event;
 
-/// Fixed size charged for each reply and each event.
-const OVERHEAD_BYTES: usize = 128;
+use super::content::Content;
+
+/// Fixed size charged for each reply.
+const OVERHEAD_BYTES: usize = 256;
+/// Events that the previous reply also has use no memory, but they delay later replies. They count
+/// as this fraction of their size.
+const REPEAT_DIVISOR: usize = 256;
 
 /// A response to the client, without its header.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,9 +47,7 @@ pub(crate) enum Reply {
 pub(crate) struct Events {
     pub(crate) watch_id: i64,
     pub(crate) revision: i64,
-    pub(crate) events: Vec<Event>,
-    /// Whether the client requested previous values. They are read at send time.
-    pub(crate) prev_kv: bool,
+    pub(crate) content: Arc<Content>,
     /// Whether the client accepts fragmented responses.
     pub(crate) fragment: bool,
 }
@@ -72,7 +73,8 @@ pub(crate) struct Outbox {
 
 #[derive(Debug, Default)]
 struct Inner {
-    replies: VecDeque<Reply>,
+    /// Each with its share of `bytes`.
+    replies: VecDeque<(Reply, usize)>,
     bytes: usize,
     /// Memory charged for the replies. It is capped at the limit, because streams share the events
     /// of a large revision.
@@ -92,6 +94,15 @@ pub(crate) enum End {
     Status(tonic::Status),
 }
 
+impl Inner {
+    /// The size of a reply's events if the last queued reply shares them, and otherwise zero.
+    fn repeated_bytes(&self, reply: &Reply) -> usize {
+        let last = self.replies.back().and_then(|(last, _)| content_of(last));
+        let same = last.zip(content_of(reply)).filter(|(last, next)| Arc::ptr_eq(last, next));
+        same.map_or(0, |(content, _)| content.encoded.len())
+    }
+}
+
 impl Outbox {
     pub(super) fn new(bytes_max: usize, tally: Arc<Tally>, charge: Charge) -> Self {
         let inner = Mutex::new(Inner { charge, ..Inner::default() });
@@ -103,7 +114,7 @@ impl Outbox {
     #[must_use]
     pub(super) fn offer(&self, reply: Reply) -> bool {
         let mut inner = self.inner.lock();
-        if inner.bytes >= self.bytes_max {
+        if inner.bytes >= self.bytes_max + inner.repeated_bytes(&reply) {
             inner.stalled = true;
             return false;
         }
@@ -122,8 +133,13 @@ impl Outbox {
             return;
         }
         self.tally.pending.fetch_add(events_in(&reply), Ordering::Relaxed);
-        self.set_bytes(inner, inner.bytes + size_of(&reply));
-        inner.replies.push_back(reply);
+        let bytes = OVERHEAD_BYTES
+            + match inner.repeated_bytes(&reply) {
+                0 => content_of(&reply).map_or(0, |content| content.encoded.len()),
+                repeated => repeated / REPEAT_DIVISOR,
+            };
+        self.set_bytes(inner, inner.bytes + bytes);
+        inner.replies.push_back((reply, bytes));
         if let Some(waker) = inner.waker.take() {
             waker.wake();
         }
@@ -156,7 +172,7 @@ impl Outbox {
     /// space for them.
     pub(crate) fn pop(&self, context: &mut Context<'_>) -> Poll<Option<(Reply, bool)>> {
         let mut inner = self.inner.lock();
-        let Some(reply) = inner.replies.pop_front() else {
+        let Some((reply, bytes)) = inner.replies.pop_front() else {
             if inner.ended.is_some() {
                 return Poll::Ready(None);
             }
@@ -164,7 +180,7 @@ impl Outbox {
             return Poll::Pending;
         };
         let was_full = inner.bytes >= self.bytes_max;
-        let left = inner.bytes - size_of(&reply);
+        let left = inner.bytes - bytes;
         self.set_bytes(&mut inner, left);
         // Wait until half is free. Retrying earlier would reread the history for only a few events
         // each time.
@@ -188,7 +204,7 @@ impl Outbox {
             return;
         }
         inner.ended = Some(end);
-        let waiting = inner.replies.drain(..).map(|reply| events_in(&reply)).sum();
+        let waiting = inner.replies.drain(..).map(|(reply, _)| events_in(&reply)).sum();
         self.tally.pending.fetch_sub(waiting, Ordering::Relaxed);
         self.set_bytes(&mut inner, 0);
         self.capacity.notify_one();
@@ -197,28 +213,25 @@ impl Outbox {
         }
     }
 
-    /// Why the stream was closed, if it was.
-    pub(crate) fn ended(&self) -> Option<End> {
-        self.inner.lock().ended.clone()
+    /// Resolves with the reason once the stream is closed.
+    pub(crate) fn poll_end(&self, context: &Context<'_>) -> Poll<End> {
+        let mut inner = self.inner.lock();
+        inner.waker = Some(context.waker().clone());
+        inner.ended.clone().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        let waiting = self.inner.get_mut().replies.iter().map(events_in).sum();
+        let waiting = self.inner.get_mut().replies.iter().map(|(reply, _)| events_in(reply)).sum();
         self.tally.pending.fetch_sub(waiting, Ordering::Relaxed);
     }
 }
 
-fn events_in(reply: &Reply) -> u64 {
-    match reply {
-        Reply::Events(events) => u64::try_from(events.events.len()).unwrap_or(u64::MAX),
-        _ => 0,
-    }
+const fn content_of(reply: &Reply) -> Option<&Arc<Content>> {
+    if let Reply::Events(events) = reply { Some(&events.content) } else { None }
 }
 
-fn size_of(reply: &Reply) -> usize {
-    let Reply::Events(events) = reply else { return OVERHEAD_BYTES };
-    let sizes = events.events.iter().map(|event| event.encoded_len() + OVERHEAD_BYTES);
-    OVERHEAD_BYTES + sizes.sum::<usize>()
+fn events_in(reply: &Reply) -> u64 {
+    content_of(reply).map_or(0, |content| u64::try_from(content.count).unwrap_or(u64::MAX))
 }

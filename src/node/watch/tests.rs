@@ -1,17 +1,20 @@
 //! Runs random writes, compactions and watchers on a real store, and compares each watcher's events
 //! with the history.
 
+mod previous_values;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     task::{Context, Poll, Waker},
 };
 
 use proptest::{collection::vec, prelude::*, sample::select};
+use prost::Message;
 use state::{CompactStep, Machine};
 use wire::{
     etcdserverpb::{
         CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp,
-        TxnRequest, request_op::Request,
+        TxnRequest, WatchResponse, request_op::Request,
     },
     mvccpb::{Event, event::EventType},
 };
@@ -217,6 +220,7 @@ impl Bench {
                 5 => vec![FilterType::Nodelete.into()],
                 _ => Vec::new(),
             },
+            prev_kv: filters % 2 == 1,
             watch_id: self.next_id,
             ..Default::default()
         };
@@ -287,6 +291,10 @@ impl Bench {
     }
 }
 
+fn decode(content: &content::Content) -> Vec<Event> {
+    WatchResponse::decode(content.encoded.clone()).unwrap().events
+}
+
 fn plain(event: &Event) -> (i64, bool, String, String) {
     let kv = event.kv.clone().unwrap_or_default();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -297,11 +305,12 @@ fn plain(event: &Event) -> (i64, bool, String, String) {
 impl Observed {
     fn take(&mut self, events: &Events) {
         assert!(self.start.is_some() && !self.canceled && self.compacted.is_none());
-        let first = plain(&events.events[0]);
+        let received = decode(&events.content);
+        let first = plain(&received[0]);
         let last = self.events.last().map_or(0, |(revision, ..)| *revision);
         assert!(first.0 > last, "a revision is never split");
         assert!(first.0 > self.progress, "no event at or below the reported progress");
-        self.events.extend(events.events.iter().map(plain));
+        self.events.extend(received.iter().map(plain));
         assert!(self.events.last().is_some_and(|(last, ..)| *last <= events.revision));
     }
 

@@ -42,11 +42,12 @@ pub struct Reservation {
     turn: Option<Turn>,
 }
 
-/// Holds the memory of an encoded response until it is sent.
+/// Closes a connection that keeps reserved memory from others by not reading its response.
 #[derive(Debug)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     account: Account,
-    _turn: Turn,
+    /// `None` if the caller holds the memory.
+    _turn: Option<Turn>,
     _watchdog: AbortOnDropHandle<()>,
 }
 
@@ -54,6 +55,10 @@ impl Account {
     /// The address under which this connection takes turns.
     pub fn origin(&self) -> Origin {
         address(self.0.from)
+    }
+
+    pub(crate) fn count_delivered(&self, bytes: usize) {
+        self.0.delivered.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Whether the large responses of all clients hold a substantial amount of memory.
@@ -68,6 +73,30 @@ impl Reservation {
     pub fn new(extensions: &Extensions) -> Self {
         let is_json = extensions.get::<AsJson>().is_some();
         Self { account: extensions.get().cloned(), is_json, ..Self::default() }
+    }
+
+    /// Creates an empty reservation for another response of the same call.
+    #[must_use]
+    pub fn another(&self) -> Self {
+        Self { account: self.account.clone(), is_json: self.is_json, ..Self::default() }
+    }
+
+    /// Whether the gateway converts the response, which needs memory of its own.
+    pub const fn is_json(&self) -> bool {
+        self.is_json
+    }
+
+    /// The largest encoded response that the memory for all clients can hold.
+    pub fn bytes_max(&self) -> usize {
+        let all = self.account.as_ref().map_or(usize::MAX, |it| it.0.pool.bytes_max);
+        if self.is_json { all / 3 } else { all / 8 * 7 }
+    }
+
+    /// Frees all but the `bytes` of the encoded response.
+    pub fn shrink(&mut self, bytes: usize) {
+        if let Some(turn) = &mut self.turn {
+            turn.shrink(bytes);
+        }
     }
 
     pub const fn account(&self) -> Option<&Account> {
@@ -113,8 +142,7 @@ impl Reservation {
     pub(crate) fn deliver(self, bytes: usize) -> Option<Delivery> {
         let (account, mut turn) = self.account.zip(self.turn)?;
         turn.shrink(bytes);
-        let watchdog = tokio::spawn(close_if_stalled(account.clone(), bytes));
-        Some(Delivery { account, _turn: turn, _watchdog: AbortOnDropHandle::new(watchdog) })
+        Some(Delivery { _turn: Some(turn), ..Delivery::new(account, bytes) })
     }
 
     /// Estimates the peak memory: the records and their encoding, and for the gateway also a
@@ -139,9 +167,15 @@ fn amount(account: &Account, cost: usize) -> usize {
 }
 
 impl Delivery {
+    /// Starts to check the progress of a response of `bytes`.
+    pub fn new(account: Account, bytes: usize) -> Self {
+        let watchdog = tokio::spawn(close_if_stalled(account.clone(), bytes));
+        Self { account, _turn: None, _watchdog: AbortOnDropHandle::new(watchdog) }
+    }
+
     /// Records that `bytes` were written to the connection.
-    pub(crate) fn advance(&self, bytes: usize) {
-        self.account.0.delivered.fetch_add(bytes, Ordering::Relaxed);
+    pub fn advance(&self, bytes: usize) {
+        self.account.count_delivered(bytes);
     }
 }
 

@@ -14,8 +14,9 @@ use tokio::sync::oneshot;
 pub type Origin = Option<IpAddr>;
 
 /// Shares a capacity, such as threads or bytes. The address that holds the least is next, and among
-/// equals the one that has waited longest. Its oldest request is not overtaken by smaller ones,
-/// which could starve it.
+/// equals the one that has waited longest. If its oldest request does not fit, those that fit
+/// overtake it. They do not change the order of the addresses, and once only they stand in its way,
+/// further ones must leave space for it. It therefore cannot starve.
 #[derive(Debug)]
 pub struct Turns {
     capacity: usize,
@@ -38,6 +39,8 @@ struct State {
     clock: u64,
     /// Only addresses that hold or await a turn.
     clients: HashMap<Origin, Client>,
+    /// The amounts of the turns that overtook, by number. They are not part of [`Client::held`].
+    overtakers: HashMap<u64, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -103,7 +106,10 @@ impl Turn {
             return false;
         }
         state.used += more;
-        state.client(self.origin).held += more;
+        match state.overtakers.get_mut(&self.number) {
+            Some(held) => *held += more,
+            None => state.client(self.origin).held += more,
+        }
         self.amount = amount;
         true
     }
@@ -112,12 +118,13 @@ impl Turn {
     pub(super) fn shrink(&mut self, amount: usize) {
         let mut state = self.turns.state.lock();
         let now = state.tick();
+        let has_overtaken = state.overtakers.remove(&self.number).is_some();
         let client = state.client(self.origin);
         if client.waiting.remove(&self.number).is_some() {
             self.amount = 0;
         }
         let returned = self.amount.saturating_sub(amount);
-        if returned > 0 {
+        if returned > 0 && !has_overtaken {
             client.held -= returned;
             client.since = now;
         }
@@ -126,6 +133,9 @@ impl Turn {
         }
         self.amount -= returned;
         state.used -= returned;
+        if has_overtaken && self.amount > 0 {
+            state.overtakers.insert(self.number, self.amount);
+        }
         state.grant(self.turns.capacity);
     }
 }
@@ -156,12 +166,36 @@ impl State {
         loop {
             let free = capacity - self.used;
             let Some(client) = self.next_client() else { return };
-            let fitting = client.waiting.first_entry().filter(|first| first.get().0 <= free);
-            let Some(first) = fitting else { return };
+            let Some(first) = client.waiting.first_entry() else { return };
+            let needed = first.get().0;
+            if needed > free {
+                return self.overtake(needed, capacity);
+            }
             let (amount, grant) = first.remove();
             client.held += amount;
             self.used += amount;
             // A waiter that was just cancelled returns the amount when its turn is dropped.
+            grant.send(()).unwrap_or_default();
+        }
+    }
+
+    /// Grants what fits, oldest first, while the next request waits for `needed`.
+    fn overtake(&mut self, needed: usize, capacity: usize) {
+        let overtaken: usize = self.overtakers.values().sum();
+        let mut free = capacity - self.used;
+        if needed <= free + overtaken {
+            free = free.min((capacity - needed).saturating_sub(overtaken));
+        }
+        while free > 0 {
+            let fitting = self.clients.iter().filter_map(|(origin, client)| {
+                let (number, _) = client.waiting.iter().find(|(_, request)| request.0 <= free)?;
+                Some((*number, *origin))
+            });
+            let Some((number, origin)) = fitting.min() else { return };
+            let Some((amount, grant)) = self.client(origin).waiting.remove(&number) else { return };
+            self.overtakers.insert(number, amount);
+            self.used += amount;
+            free -= amount;
             grant.send(()).unwrap_or_default();
         }
     }
@@ -195,27 +229,34 @@ mod tests {
     }
 
     #[test]
-    fn small_requests_overtake_only_an_address_that_holds_more() {
-        let turns = Turns::new(10);
-        let running = take(&turns, 1, 7).now_or_never().unwrap();
-        let _backlog = queued(&turns, 1, 7);
-        assert!(take(&turns, 2, 1).now_or_never().is_some());
-        let large = queued(&turns, 3, 99);
-        let _small = queued(&turns, 2, 1);
-        assert!(!turns.empty(None).try_grow(1));
-        drop(running);
-        assert!(large.now_or_never().is_some());
+    fn requests_that_fit_overtake_a_large_one_without_starving_it() {
+        for host in [1, 2, 3] {
+            let turns = Turns::new(12);
+            let running = take(&turns, 1, 4).now_or_never().unwrap();
+            let mut large = queued(&turns, 2, 9);
+            let overtaker = take(&turns, host, 5).now_or_never().unwrap();
+            assert!(take(&turns, host, 3).now_or_never().is_some());
+            drop(running);
+            assert!(large.as_mut().now_or_never().is_none());
+            let (_later, small) = (queued(&turns, host, 5), queued(&turns, host, 3));
+            drop(overtaker);
+            let granted = (large.now_or_never(), small.now_or_never());
+            assert!(matches!(granted, (Some(_), Some(_))), "host {host}");
+        }
     }
 
     #[test]
     fn cancelled_requests_leave_nothing_behind() {
         let turns = Turns::new(2);
         let running = take(&turns, 1, 1).now_or_never().unwrap();
-        let (blocking, granted) = (queued(&turns, 2, 2), queued(&turns, 3, 1));
-        drop(blocking);
+        let blocking = queued(&turns, 2, 2);
+        let overtaker = take(&turns, 3, 1).now_or_never().unwrap();
+        let granted = queued(&turns, 3, 1);
+        drop((overtaker, blocking));
         assert_eq!(turns.used(), 2);
         drop((granted, running));
         assert_eq!(turns.used(), 0);
         assert!(turns.state.lock().clients.is_empty());
+        assert!(turns.state.lock().overtakers.is_empty());
     }
 }

@@ -26,7 +26,7 @@ impl Watch for Echo {
 
     async fn watch(
         &self,
-        request: tonic::Request<Streaming<WatchRequest>>,
+        request: tonic::Request<tonic::Streaming<WatchRequest>>,
     ) -> Result<tonic::Response<Self::WatchStream>, Status> {
         if request.metadata().get("authorization").is_some_and(|token| token == "bad") {
             return Err(Status::unauthenticated("etcdserver: invalid auth token"));

@@ -64,6 +64,11 @@ impl KeyRanges {
         end.map_or_else(|| range.end.is_after(key), |end| end <= range.end)
     }
 
+    /// Whether the set contains all keys of `other`.
+    pub(super) fn include(&self, other: &Self) -> bool {
+        other.ranges.iter().all(|it| self.around(&it.begin).is_some_and(|own| it.end <= own.end))
+    }
+
     /// Returns the last range that starts at or before `key`.
     fn around(&self, key: &[u8]) -> Option<&Range> {
         let after = self.ranges.partition_point(|range| range.begin <= key);

@@ -13,7 +13,6 @@ use wire::{
     etcdserverpb::{
         auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
         lease_server::LeaseServer, maintenance_server::MaintenanceServer,
-        watch_server::WatchServer,
     },
     healthpb::health_server::HealthServer,
     v3electionpb::election_server::ElectionServer,
@@ -23,7 +22,7 @@ use wire::{
 use super::{
     auth::AuthService, closed, cluster::ClusterService, election::ElectionService,
     health::HealthService, kv::KvService, lease::LeaseService, lock::LockService,
-    maintenance::MaintenanceService, measure::Measured, watch::WatchService,
+    maintenance::MaintenanceService, measure::Measured, watch::WatchRoute,
 };
 use crate::server::Server;
 
@@ -49,9 +48,7 @@ impl Services {
         let kv = KvServer::new(KvService::new(own()))
             .max_decoding_message_size(largest)
             .max_encoding_message_size(GRPC_SEND_BYTES_MAX);
-        let watch = WatchServer::new(WatchService::new(own()))
-            .max_decoding_message_size(largest)
-            .max_encoding_message_size(GRPC_SEND_BYTES_MAX);
+        let watch = WatchRoute::new(own(), largest);
         let lease = LeaseServer::new(LeaseService::new(own()))
             .max_decoding_message_size(largest)
             .max_encoding_message_size(GRPC_SEND_BYTES_MAX);

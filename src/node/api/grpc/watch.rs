@@ -1,16 +1,27 @@
 //! The Watch service. One task per stream passes its requests to the hub, and [`replies`] turns the
 //! stream's outbox into responses. See docs/internals/etcd-behaviour.md, "Watch".
 
+mod deferred;
+mod message;
 mod replies;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
-use port::admission::Charge;
+use futures::{FutureExt, TryFutureExt, future::BoxFuture, stream};
+use port::admission::Reservation;
 use state::ApiError;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, body::Body, server::NamedService};
+use tower::Service;
 use wire::etcdserverpb::{
-    WatchCreateRequest, WatchRequest, watch_request::RequestUnion, watch_server::Watch,
+    WatchCreateRequest, WatchRequest, WatchResponse,
+    watch_request::RequestUnion,
+    watch_server::{Watch, WatchServer},
 };
 
 use self::replies::{DENIED, Replies};
@@ -24,25 +35,59 @@ use crate::{
     watch::{End, Owner, StreamHandle},
 };
 
+/// Refusing a token from before a restore takes a round trip, so the verdict is reused this long.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The generated server, with [`Replies`] as the body of its response. tonic would encode each
+/// message whole, and again for each watcher.
+#[derive(Debug, Clone)]
+pub(super) struct WatchRoute(WatchServer<WatchService>);
+
 #[derive(Debug)]
-pub(super) struct WatchService {
+struct WatchService {
     server: Arc<Server>,
 }
 
-impl WatchService {
-    pub(super) fn new(server: Arc<Server>) -> Self {
-        Self { server }
+impl WatchRoute {
+    /// Accepts requests of up to `largest` bytes.
+    pub(super) fn new(server: Arc<Server>, largest: usize) -> Self {
+        Self(WatchServer::new(WatchService { server }).max_decoding_message_size(largest))
+    }
+}
+
+impl NamedService for WatchRoute {
+    const NAME: &'static str = WatchServer::<WatchService>::NAME;
+}
+
+impl<B> Service<http::Request<B>> for WatchRoute
+where
+    B: http_body::Body<Error: Into<axum::BoxError> + Send> + Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        let with_replies = |mut response: Self::Response| {
+            let replies = response.extensions_mut().remove::<Arc<Replies>>();
+            response.map(|body| replies.and_then(Arc::into_inner).map_or(body, Body::new))
+        };
+        self.0.call(request).map_ok(with_replies).boxed()
     }
 }
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = Replies;
+    type WatchStream = stream::Empty<Result<WatchResponse, Status>>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Replies>, Status> {
+    ) -> Result<Response<Self::WatchStream>, Status> {
         admit(&self.server, &request, OnLearner::Refuses)?;
         if self.server.is_ending() {
             return Err(refuse(&ApiError::Stopped));
@@ -50,11 +95,13 @@ impl Watch for WatchService {
         let caller =
             Caller { credentials: credentials(&request), wants_leader: wants_leader(&request) };
         let server = Arc::clone(&self.server);
-        let account = request.extensions().get();
-        let (stream, charge) = (server.watches().open(account), Charge::new(account));
+        let memory = Reservation::new(request.extensions());
+        let stream = server.watches().open(memory.account());
         let requests = request.into_inner();
         let reader = tokio::spawn(run(Arc::clone(&server), stream.clone(), requests, caller));
-        Ok(Response::new(Replies::new(server, stream, reader, charge)))
+        let mut response = Response::new(stream::empty());
+        response.extensions_mut().insert(Arc::new(Replies::new(server, stream, reader, memory)));
+        Ok(response)
     }
 }
 
@@ -121,6 +168,7 @@ async fn read(
     mut requests: Streaming<WatchRequest>,
     caller: &Credentials,
 ) -> Status {
+    let mut token_refused: Option<Instant> = None;
     loop {
         stream.outbox.capacity().await;
         let request = match requests.message().await {
@@ -134,10 +182,19 @@ async fn read(
             Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
                 watches.refuse(stream, "etcdserver: mvcc: required revision has been compacted");
             }
+            Some(RequestUnion::CreateRequest(_))
+                if token_refused.is_some_and(|at| at.elapsed() < REFUSAL_LIFETIME)
+                    && server.auth().is_enabled() =>
+            {
+                watches.refuse(stream, refusal(&ApiError::InvalidAuthToken));
+            }
             Some(RequestUnion::CreateRequest(create)) => {
                 match permit(server, caller, &create).await {
                     Ok(owner) => watches.create(stream, &create, owner),
-                    Err(error) => watches.refuse(stream, refusal(&error)),
+                    Err(error) => {
+                        token_refused = (error == ApiError::InvalidAuthToken).then(Instant::now);
+                        watches.refuse(stream, refusal(&error));
+                    }
                 }
             }
             Some(RequestUnion::CancelRequest(cancel)) => watches.cancel(stream, cancel.watch_id),

@@ -1,6 +1,8 @@
 //! Ends the watchers whose owners may no longer read their keys. Only permissions count: a token
 //! that expires or a password that changes ends nothing.
 
+use std::collections::BTreeSet;
+
 use state::{ApiError, Identity};
 use tonic::Status;
 
@@ -13,22 +15,46 @@ use crate::watch::{
 const NO_USER: &str = "etcdserver: the watch stream no longer has a valid user";
 
 impl Groups {
-    /// Checks every watcher if access control has changed since the last call.
+    /// Checks the watchers of each user who has lost access to any key since the last call.
     pub(in crate::watch) fn follow_auth(&mut self, revision: i64) {
         // Enabling authentication does not raise the auth revision.
         let current = (self.auth.revision(), self.auth.is_enabled());
-        if std::mem::replace(&mut self.checked_auth, current) != current {
-            let numbers: Vec<Number> = self.watchers.keys().copied().collect();
-            for number in numbers {
-                self.check_access(number, revision);
+        if std::mem::replace(&mut self.checked_auth, current) == current {
+            return;
+        }
+        let mut restricted = BTreeSet::new();
+        for (user, (_, readable)) in &mut self.owners {
+            let before = std::mem::replace(readable, self.auth.readable(user));
+            if !readable.includes(&before) {
+                restricted.insert(user);
             }
+        }
+        if restricted.is_empty() {
+            return;
+        }
+        let affected = self.watchers.iter().filter(|(_, it)| restricted.contains(it.owner.name()));
+        let numbers: Vec<Number> = affected.map(|(number, _)| *number).collect();
+        for number in numbers {
+            self.check_access(number, revision);
+        }
+    }
+
+    pub(super) fn add_owner(&mut self, owner: &Owner) {
+        let first = || (0, self.auth.readable(owner.name()));
+        self.owners.entry(owner.name().clone()).or_insert_with(first).0 += 1;
+    }
+
+    pub(super) fn remove_owner(&mut self, owner: &Owner) {
+        let Some((watchers, _)) = self.owners.get_mut(owner.name()) else { return };
+        *watchers -= 1;
+        if *watchers == 0 {
+            self.owners.remove(owner.name());
         }
     }
 
     pub(super) fn check_access(&mut self, number: Number, revision: i64) {
         let Some(watcher) = self.watchers.get(&number) else { return };
-        let (Owner::User(user) | Owner::Presumed(user)) = &watcher.owner;
-        let who = Identity { user: user.clone(), revision: u64::MAX };
+        let who = Identity { user: watcher.owner.name().clone(), revision: u64::MAX };
         if self.auth.may_range(Some(&who), &watcher.span.from, watcher.span.range_end()).is_ok() {
             return;
         }

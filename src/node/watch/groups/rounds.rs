@@ -5,11 +5,12 @@ use state::EventPage;
 
 use super::{
     Groups,
-    watcher::{Watcher, WatcherState, matching},
+    watcher::{Shared, Unsent, Watcher, WatcherState},
 };
 use crate::watch::{
-    keys::{KeyIndex, Number},
+    keys::{KeyIndex, Match, Number},
     outbox::Reply,
+    page::Page,
 };
 
 /// Maximum watchers caught up per acquisition of the lock.
@@ -18,19 +19,70 @@ const CATCH_UP_WATCHERS: usize = 512;
 const RETRY_WATCHERS: usize = 1024;
 
 impl Groups {
+    /// For each event of a new page, whether a synced watcher needs its previous value.
+    pub(in crate::watch) fn requested_by_synced(&self, page: &EventPage) -> Vec<bool> {
+        self.requested(&self.synced, page)
+    }
+
+    /// The same for a page of history and the unsynced watchers.
+    pub(in crate::watch) fn requested_by_unsynced(&self, page: &EventPage) -> Vec<bool> {
+        let behind = self.unsynced.range((page.from, 0)..(page.next, 0)).map(|(_, it)| *it);
+        self.requested(&self.index_of(behind.filter(|it| self.needs_previous(*it))), page)
+    }
+
+    fn requested(&self, index: &KeyIndex, page: &EventPage) -> Vec<bool> {
+        let mut requested = vec![false; page.events.len()];
+        if self.with_previous > 0 {
+            for Match { watchers, events } in index.matching(&page.events) {
+                if watchers.into_iter().any(|number| self.needs_previous(number)) {
+                    events.into_iter().for_each(|at| requested[at] = true);
+                }
+            }
+        }
+        requested
+    }
+
+    fn needs_previous(&self, number: Number) -> bool {
+        self.watchers.get(&number).is_some_and(|watcher| watcher.options.prev_kv)
+    }
+
+    fn index_of(&self, numbers: impl Iterator<Item = Number>) -> KeyIndex {
+        let mut index = KeyIndex::default();
+        for number in numbers {
+            if let Some(watcher) = self.watchers.get(&number) {
+                index.insert(&watcher.span, number);
+            }
+        }
+        index
+    }
+
+    /// Sends a page's events, and blocks the watchers that cannot take them. The headers carry at
+    /// least `revision`.
+    fn send(&mut self, page: &Page, matches: Vec<Match>, revision: i64) {
+        for Match { watchers, events } in matches {
+            let mut shared = Shared::new();
+            for number in watchers {
+                let Some(watcher) = self.watchers.get_mut(&number) else { continue };
+                let Some(stream) = self.streams.get(&watcher.stream) else { continue };
+                match watcher.send(&stream.outbox, (page, &events), &mut shared, revision) {
+                    Ok(()) => {}
+                    Err(Unsent::StreamFull(first)) => self.block(number, first),
+                    Err(Unsent::NoPreviousValues(first)) => {
+                        self.retrying.insert(watcher.stream);
+                        self.block(number, first);
+                    }
+                }
+            }
+        }
+    }
+
     /// Dispatches a page to the synced watchers. Ignores a page that does not start right after the
     /// position.
-    pub(in crate::watch) fn dispatch(&mut self, page: &EventPage) {
+    pub(in crate::watch) fn dispatch(&mut self, page: &Page) {
         if page.from != self.position + 1 {
             return;
         }
-        for (number, events) in matching(&self.synced, page) {
-            let Some(watcher) = self.watchers.get_mut(&number) else { continue };
-            let Some(stream) = self.streams.get(&watcher.stream) else { continue };
-            if let Err(first) = watcher.send(&stream.outbox, page, &events, None) {
-                self.block(number, first);
-            }
-        }
+        self.send(page, self.synced.matching(&page.events), 0);
         self.position = page.next - 1;
     }
 
@@ -112,23 +164,13 @@ impl Groups {
 
     /// Sends a page of history to a batch of the unsynced watchers that need it. Returns true if
     /// there may be more.
-    pub(in crate::watch) fn catch_up(&mut self, page: &EventPage, revision: i64) -> bool {
+    pub(in crate::watch) fn catch_up(&mut self, page: &Page, revision: i64) -> bool {
         let turn = self.unsynced.range((self.cursor, 0)..(page.next, 0)).take(CATCH_UP_WATCHERS);
         let turn: Vec<Number> = turn.map(|(_, number)| *number).collect();
-        let mut index = KeyIndex::default();
+        self.send(page, self.index_of(turn.iter().copied()).matching(&page.events), revision);
         for number in &turn {
-            if let Some(watcher) = self.watchers.get(number) {
-                index.insert(&watcher.span, *number);
-            }
-        }
-        let mut batches = matching(&index, page);
-        for number in &turn {
-            let events = batches.remove(number).unwrap_or_default();
-            let Some(watcher) = self.watchers.get_mut(number) else { continue };
-            let Some(stream) = self.streams.get(&watcher.stream) else { continue };
-            match watcher.send(&stream.outbox, page, &events, Some(revision)) {
-                Ok(()) => self.advance(*number, page.next),
-                Err(first) => self.block(*number, first),
+            if self.watchers.get(number).is_some_and(|it| it.state == WatcherState::Unsynced) {
+                self.advance(*number, page.next);
             }
         }
         let more = turn.len() == CATCH_UP_WATCHERS;

@@ -1,18 +1,19 @@
 //! The state of one watcher and one stream.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque, btree_map::Entry},
     sync::Arc,
 };
 
 use bytes::Bytes;
 use port::admission::Charge;
-use state::EventPage;
 use wire::mvccpb::{Event, event::EventType};
 
 use crate::watch::{
-    keys::{KeyIndex, Number},
+    content::Content,
+    keys::Number,
     outbox::{Events, Outbox, Reply},
+    page::{Page, revision_of},
     span::Span,
 };
 
@@ -34,6 +35,13 @@ pub(crate) enum Owner {
     /// The watcher was created while authentication was disabled. The name is that of the client's
     /// certificate, or empty.
     Presumed(Bytes),
+}
+
+impl Owner {
+    pub(super) const fn name(&self) -> &Bytes {
+        let (Self::User(name) | Self::Presumed(name)) = self;
+        name
+    }
 }
 
 /// Which group a watcher is in.
@@ -113,17 +121,16 @@ impl Stream {
     }
 }
 
-/// Maps each matching watcher to the indexes of its events in `page`.
-pub(super) fn matching(index: &KeyIndex, page: &EventPage) -> BTreeMap<Number, Vec<usize>> {
-    let mut batches: BTreeMap<Number, Vec<usize>> = BTreeMap::new();
-    if index.is_empty() {
-        return batches;
-    }
-    for (at, event) in page.events.iter().enumerate() {
-        let Some(kv) = &event.kv else { continue };
-        index.watchers_of(&kv.key, &mut |number| batches.entry(number).or_default().push(at));
-    }
-    batches
+/// The events that were encoded for the watchers of one range: by first position, filters and
+/// `prev_kv`.
+pub(super) type Shared = BTreeMap<(usize, [bool; 3]), Arc<Content>>;
+
+/// Why a watcher lacks the events from a revision on.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Unsent {
+    StreamFull(i64),
+    /// The watcher was created after the page's previous values were read.
+    NoPreviousValues(i64),
 }
 
 impl Watcher {
@@ -133,34 +140,31 @@ impl Watcher {
         !filtered && revision_of(event) >= self.next
     }
 
-    /// Sends the events that pass the watcher's filters. If the stream is full, returns the first
-    /// unsent revision as the error.
+    /// Sends those of the page's `events` that pass the watcher's filters.
     pub(super) fn send(
         &mut self,
         outbox: &Outbox,
-        page: &EventPage,
-        events: &[usize],
-        revision: Option<i64>,
-    ) -> Result<(), i64> {
-        let events = events.iter().map(|at| &page.events[*at]).filter(|event| self.wants(event));
-        let events: Vec<Event> = events.cloned().collect();
-        let (Some(first), Some(last)) = (events.first(), events.last()) else { return Ok(()) };
-        let (first, last) = (revision_of(first), revision_of(last));
-        let reply = Reply::Events(Events {
-            watch_id: self.id,
-            revision: revision.unwrap_or(last).max(last),
-            events,
-            prev_kv: self.options.prev_kv,
-            fragment: self.options.fragment,
-        });
-        if outbox.offer(reply) {
-            self.quiet = false;
-            return Ok(());
+        (page, events): (&Page, &[usize]),
+        shared: &mut Shared,
+        revision: i64,
+    ) -> Result<(), Unsent> {
+        let mut events =
+            events.iter().copied().filter(|at| self.wants(&page.events[*at])).peekable();
+        let Some(&start) = events.peek() else { return Ok(()) };
+        let first = revision_of(&page.events[start]);
+        let WatchOptions { no_put, no_delete, prev_kv, fragment, .. } = self.options;
+        let content = match shared.entry((start, [no_put, no_delete, prev_kv])) {
+            Entry::Occupied(encoded) => encoded.into_mut(),
+            Entry::Vacant(_) if outbox.is_full() => return Err(Unsent::StreamFull(first)),
+            Entry::Vacant(entry) => {
+                entry.insert(page.content(events, prev_kv).ok_or(Unsent::NoPreviousValues(first))?)
+            }
+        };
+        let (revision, content) = (revision.max(content.last_revision), Arc::clone(content));
+        if !outbox.offer(Reply::Events(Events { watch_id: self.id, revision, content, fragment })) {
+            return Err(Unsent::StreamFull(first));
         }
-        Err(first)
+        self.quiet = false;
+        Ok(())
     }
-}
-
-fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }

@@ -1,4 +1,4 @@
-//! Concurrent large reads wait for memory, all succeed, and return the memory afterwards.
+//! Concurrent large reads and watch responses wait for memory, all succeed, and return the memory afterwards.
 
 use anyhow::{Context, Result, ensure};
 use base::flags::CLIENT_MEMORY;
@@ -7,15 +7,16 @@ use h2::RecvStream;
 use tokio::{task::JoinSet, time::timeout};
 use tonic::codegen::http::Request;
 use wire::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, request_op::Request as Op, watch_request::RequestUnion,
 };
 
-use super::{call, memory::framed, raw};
+use super::{call, log_of, memory::framed, raw};
 use crate::harness::{
     cgroup::Cage,
     cluster::{Cluster, Node, READY},
     oracle::Kind,
-    skip, wait,
+    phrases, skip, wait,
 };
 
 const MIB: usize = 1024 * 1024;
@@ -31,6 +32,9 @@ enum Read {
     Txn,
     WritingTxn,
     Delete,
+    /// These wait for a deletion, and then do not end.
+    Watch,
+    GatewayWatch,
 }
 
 impl Read {
@@ -54,6 +58,21 @@ impl Read {
             Self::Txn => txn(vec![Op::RequestRange(range)]),
             Self::WritingTxn => txn(vec![put, Op::RequestRange(range)]),
             Self::Delete => grpc("DeleteRange", framed(&delete)),
+            Self::Watch => {
+                let DeleteRangeRequest { key, range_end, prev_kv } = delete;
+                let create = WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
+                let request_union = Some(RequestUnion::CreateRequest(create));
+                (
+                    "etcdserverpb.Watch/Watch".to_owned(),
+                    "grpc",
+                    framed(&WatchRequest { request_union }),
+                )
+            }
+            Self::GatewayWatch => {
+                let text =
+                    br#"{"create_request":{"key":"YQ==","range_end":"Yg==","prev_kv":true}}"#;
+                ("v3/watch".to_owned(), "json", text.to_vec())
+            }
         };
         let stream = raw::connect_from([127, 0, 0, 2], url).await?;
         let mut builder = h2::client::Builder::new();
@@ -116,6 +135,33 @@ async fn read_concurrently(node: &Node, kinds: &[Read], count: usize, keys: usiz
     Ok(())
 }
 
+/// Deletes all keys under twelve watchers, and waits until each has the previous values.
+async fn delete_under_watchers(node: &Node, kinds: &[Read], keys: usize) -> Result<()> {
+    let mut watchers = JoinSet::new();
+    for &kind in kinds.iter().cycle().take(12) {
+        let mut body = kind.start(&node.url(), WINDOW_BYTES).await?;
+        body.data().await.context("the watch is created")??;
+        watchers.spawn(async move {
+            let each = if matches!(kind, Read::Watch) { VALUE_BYTES } else { VALUE_BYTES / 3 * 4 };
+            let mut bytes = 0;
+            while bytes <= keys * each {
+                bytes += body.data().await.with_context(|| format!("{kind:?} ended"))??.len();
+            }
+            anyhow::Ok(body)
+        });
+    }
+    let (mut other, mut served) = (node.api()?, Vec::new());
+    let delete = DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: false };
+    other.kv.delete_range(delete).await?;
+    while !watchers.is_empty() {
+        call(&mut other).await.context("a small call")?;
+        served.push(timeout(READY * 4, watchers.join_next()).await?.context("a watcher")???);
+    }
+    ensure!(served.iter().all(|body| !body.is_end_stream()));
+    ensure!(!log_of(node)?.contains(phrases::node::TOO_MUCH_MEMORY));
+    Ok(())
+}
+
 fn await_memory_below(node: &Node, mib: usize) -> Result<()> {
     wait::until_blocking(READY, "the memory is returned", || {
         let held = status_mib(node, "RssAnon:")?;
@@ -131,6 +177,7 @@ async fn concurrent_large_reads_stay_within_the_limit() -> Result<()> {
     let (peak, held) = (status_mib(node, "VmHWM:")?, status_mib(node, "RssAnon:")?);
     let kinds = [Read::Range, Read::Txn, Read::WritingTxn, Read::Gateway];
     read_concurrently(node, &kinds, 24, 50).await?;
+    delete_under_watchers(node, &[Read::Watch, Read::Watch, Read::GatewayWatch], 50).await?;
     // The peak includes the backend's cache and newly loaded code.
     let growth = status_mib(node, "VmHWM:")?.saturating_sub(peak);
     ensure!(growth < 64, "the reads took {growth} MiB");
@@ -163,4 +210,23 @@ async fn soak_fifty_reads_of_200_mb_fit_in_2_gib() -> Result<()> {
     let peak = status_mib(node, "VmHWM:")?;
     ensure!(peak < held + 1024, "from {held} to {peak} MiB");
     await_memory_below(node, held + 100)
+}
+
+#[tokio::test]
+async fn soak_twelve_watchers_of_a_deletion_of_100_mb_fit_in_1_gib() -> Result<()> {
+    for kind in [Read::Watch, Read::GatewayWatch] {
+        let Some(cage) = Cage::new(1024 * MIB) else {
+            return Err(skip::unavailable(
+                "the test needs root and a cgroup that limits memory and swap",
+            ));
+        };
+        let cluster = filled(512, 1000, Some(&cage)).await?;
+        let node = &cluster.nodes[0];
+        let held = status_mib(node, "RssAnon:")?;
+        delete_under_watchers(node, &[kind], 1000).await?;
+        let peak = status_mib(node, "VmHWM:")?;
+        ensure!(peak < held + 512, "{kind:?}: from {held} to {peak} MiB");
+        await_memory_below(node, held + 50)?;
+    }
+    Ok(())
 }

@@ -180,27 +180,24 @@ async fn unread_events_hit_the_memory_limit() -> Result<()> {
 }
 
 #[tokio::test]
-async fn streams_after_a_large_event_hit_the_memory_limit() -> Result<()> {
+async fn streams_keep_no_large_buffer_after_a_large_event() -> Result<()> {
     let cluster = small_node().await?;
     let mut api = cluster.nodes[0].api()?;
-    let mut streams = Vec::new();
-    let opened = async {
-        for _ in 0..200 {
+    others_are_served_by(&cluster.nodes[0], async move |_| {
+        let mut streams = Vec::new();
+        for _ in 0..250 {
             let create =
                 WatchCreateRequest { key: "large".into(), start_revision: 3, ..Default::default() };
             let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             let mut replies = api.watch.watch(tokio_stream::once(request)).await?.into_inner();
-            while replies.message().await?.is_some_and(|reply| reply.events.is_empty()) {}
+            while replies.message().await?.context("the stream ended")?.events.is_empty() {}
             streams.push(replies);
         }
-        anyhow::Ok(())
-    };
-    // If the connection closes between two streams, the client reconnects and continues.
-    drop(opened.await);
-    ensure!(streams.len() > 20, "{} streams", streams.len());
-    let first = tokio::time::timeout(Duration::from_secs(40), streams[0].message()).await?;
-    ensure!(first.is_err(), "{first:?}");
-    ensure!(log_of(&cluster.nodes[0])?.contains(phrases::node::TOO_MUCH_MEMORY));
+        drop(streams);
+        Ok(())
+    })
+    .await?;
+    ensure!(!log_of(&cluster.nodes[0])?.contains(phrases::node::TOO_MUCH_MEMORY));
     Ok(())
 }
 

@@ -1,30 +1,36 @@
-//! Turns a watch stream's outbox into responses: adds headers and previous values, and fragments
-//! large responses if the client asked for that.
+//! Turns a watch stream's outbox into the body of its response. The body is written in small chunks
+//! from the shared events, so a stream needs little memory of its own and never occupies a worker
+//! for long.
 
 use std::{
-    collections::VecDeque,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use base::limits;
-use futures::Stream;
-use port::admission::Charge;
-use prost::Message;
-use tokio::task::JoinHandle;
+use bytes::Bytes;
+use futures::FutureExt;
+use http::HeaderMap;
+use http_body::Frame;
+use port::admission::{Charge, Reservation};
+use tokio::task::{JoinHandle, coop};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
-use wire::{
-    etcdserverpb::{ResponseHeader, WatchResponse},
-    mvccpb::{Event, event::EventType},
-};
+use wire::etcdserverpb::{ResponseHeader, WatchResponse};
 
+use super::{
+    deferred::{self, Held},
+    message::Outgoing,
+};
 use crate::{
     api::grpc::status::refuse,
     server::Server,
-    watch::{End, Events, Reply, StreamHandle},
+    watch::{End, Events, PAGE_BYTES_MAX, Reply, StreamHandle},
 };
 
+/// Responses that are ready together are sent in chunks of this size.
+const CHUNK_BYTES: usize = 64 * 1024;
 /// The watch ID of responses that concern no particular watcher.
 const NO_WATCHER: i64 = -1;
 /// etcd's cancel reason for a missing permission.
@@ -37,11 +43,24 @@ pub(crate) struct Replies {
     server: Arc<Server>,
     stream: StreamHandle,
     reader: JoinHandle<()>,
-    /// The unsent fragments of the current response.
-    fragments: VecDeque<WatchResponse>,
-    /// Charges the fragmented response until all of it is sent.
+    /// Stays empty. Each deferred response gets another like it.
+    memory: Reservation,
+    phase: Phase,
+    /// Kept for the next reply, which often has the same events.
+    held: Option<Held>,
+    /// This stream's share of the events that it is sending.
     charge: Charge,
-    over: bool,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Idle,
+    /// The previous values of this reply are being read.
+    Completing(Reply, AbortOnDropHandle<Result<Held, Status>>),
+    /// The reply is kept so that the streams can count how many share its events.
+    Sending(Reply, Outgoing),
+    Ending(Status),
+    Ended,
 }
 
 impl Replies {
@@ -49,22 +68,24 @@ impl Replies {
         server: Arc<Server>,
         stream: StreamHandle,
         reader: JoinHandle<()>,
-        charge: Charge,
+        memory: Reservation,
     ) -> Self {
-        Self { server, stream, reader, fragments: VecDeque::new(), charge, over: false }
+        let charge = Charge::new(memory.account());
+        Self { server, stream, reader, memory, phase: Phase::Idle, held: None, charge }
     }
 
     fn header(&self, revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader { revision, ..self.server.header() })
     }
 
-    fn to_response(&self, reply: Reply) -> WatchResponse {
+    /// Builds a response without its events.
+    fn head(&self, reply: &Reply) -> WatchResponse {
         let plain = |watch_id, revision| WatchResponse {
             header: self.header(revision),
             watch_id,
             ..Default::default()
         };
-        match reply {
+        match *reply {
             Reply::Created { watch_id, revision } => {
                 WatchResponse { created: true, ..plain(watch_id, revision) }
             }
@@ -86,61 +107,119 @@ impl Replies {
             Reply::Compacted { watch_id, compact_revision } => {
                 WatchResponse { canceled: true, compact_revision, ..plain(watch_id, 0) }
             }
-            Reply::Progress { watch_id, revision } => plain(watch_id, revision),
-            Reply::Events(Events { watch_id, revision, mut events, prev_kv, .. }) => {
-                if prev_kv {
-                    events.iter_mut().for_each(|event| self.complete(event));
-                }
-                WatchResponse { events, ..plain(watch_id, revision) }
-            }
+            Reply::Progress { watch_id, revision }
+            | Reply::Events(Events { watch_id, revision, .. }) => plain(watch_id, revision),
         }
     }
 
-    /// Adds the previous value, unless the key was just created or its history is compacted.
-    fn complete(&self, event: &mut Event) {
-        let Some(kv) = &event.kv else { return };
-        let created =
-            event.r#type == i32::from(EventType::Put) && kv.create_revision == kv.mod_revision;
-        if !created {
-            event.prev_kv = self.server.kv().before(kv);
+    /// Starts to send a reply, or to read what it lacks.
+    fn start(&mut self, reply: Reply) -> Phase {
+        let started = self.server.now();
+        let events = if let Reply::Events(events) = &reply { Some(events) } else { None };
+        let content = events.map(|events| &events.content);
+        self.held.take_if(|held| content.is_none_or(|it| !Arc::ptr_eq(it, &held.content)));
+        let encoded = match (&self.held, content) {
+            (Some(held), _) => held.completed.encoded.clone(),
+            (None, Some(content)) if content.deferred.is_some() => {
+                let (server, content) = (Arc::clone(&self.server), Arc::clone(content));
+                let task = tokio::spawn(deferred::complete(server, content, self.memory.another()));
+                return Phase::Completing(reply, AbortOnDropHandle::new(task));
+            }
+            (None, content) => content.map(|it| it.encoded.clone()).unwrap_or_default(),
+        };
+        let limit = self.server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+        let limit = events.is_some_and(|events| events.fragment).then_some(limit);
+        let outgoing = Outgoing::new(self.head(&reply), encoded, limit);
+        let count = content.map_or(0, |content| content.count);
+        self.server.latencies().watch_response(count, self.server.since(started));
+        Phase::Sending(reply, outgoing)
+    }
+
+    fn poll_end(&self, context: &Context<'_>) -> Poll<Phase> {
+        self.stream.outbox.poll_end(context).map(|end| match end {
+            End::Api(error) => Phase::Ending(refuse(&error)),
+            End::Status(status) => Phase::Ending(status),
+        })
+    }
+
+    /// Adds responses to `chunk` until it is full or the stream ends.
+    fn poll_fill(&mut self, context: &mut Context<'_>, chunk: &mut Vec<u8>) -> Poll<()> {
+        while chunk.len() < CHUNK_BYTES {
+            self.phase = match &mut self.phase {
+                // The gateway asks for the next chunk only when it has converted and sent this one.
+                Phase::Idle if self.held.is_some() && !chunk.is_empty() => break,
+                Phase::Idle => match self.stream.outbox.pop(context) {
+                    Poll::Ready(Some((reply, freed))) => {
+                        if freed {
+                            self.server.watches().resume(&self.stream);
+                        }
+                        self.start(reply)
+                    }
+                    Poll::Ready(None) => ready!(self.poll_end(context)),
+                    Poll::Pending => {
+                        self.held = None;
+                        return Poll::Pending;
+                    }
+                },
+                Phase::Completing(reply, task) => match task.poll_unpin(context) {
+                    Poll::Ready(Ok(Ok(held))) => {
+                        self.held = Some(held);
+                        let reply = reply.clone();
+                        self.start(reply)
+                    }
+                    Poll::Ready(Ok(Err(status))) => Phase::Ending(status),
+                    Poll::Ready(Err(error)) => Phase::Ending(Status::internal(error.to_string())),
+                    Poll::Pending => ready!(self.poll_end(context)),
+                },
+                Phase::Sending(_, outgoing) => {
+                    if !outgoing.write(chunk, CHUNK_BYTES - chunk.len()) {
+                        continue;
+                    }
+                    Phase::Idle
+                }
+                Phase::Ending(_) | Phase::Ended => break,
+            };
         }
+        Poll::Ready(())
+    }
+
+    /// The memory to charge for the current reply. The streams divide that of a large revision.
+    fn share(&self) -> usize {
+        let (Phase::Completing(Reply::Events(Events { content, .. }), _)
+        | Phase::Sending(Reply::Events(Events { content, .. }), _)) = &self.phase
+        else {
+            return 0;
+        };
+        let bytes = content.encoded.len();
+        if bytes > PAGE_BYTES_MAX { bytes / Arc::strong_count(content) } else { bytes }
     }
 }
 
-impl Stream for Replies {
-    type Item = Result<WatchResponse, Status>;
+impl http_body::Body for Replies {
+    type Data = Bytes;
+    type Error = Status;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.over {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let budget = ready!(coop::poll_proceed(context));
+        let (this, mut chunk) = (self.get_mut(), Vec::new());
+        let filled = this.poll_fill(context, &mut chunk);
+        this.charge.set(this.share());
+        if !chunk.is_empty() {
+            budget.made_progress();
+            if let Some(delivery) = this.held.as_ref().and_then(|held| held.delivery.as_ref()) {
+                delivery.advance(chunk.len());
+            }
+            return Poll::Ready(Some(Ok(Frame::data(chunk.into_boxed_slice().into()))));
+        }
+        ready!(filled);
+        let Phase::Ending(status) = std::mem::replace(&mut this.phase, Phase::Ended) else {
             return Poll::Ready(None);
-        }
-        if let Some(fragment) = self.fragments.pop_front() {
-            return Poll::Ready(Some(Ok(fragment)));
-        }
-        self.charge.set(0);
-        let Poll::Ready(next) = self.stream.outbox.pop(context) else { return Poll::Pending };
-        let Some((reply, freed)) = next else {
-            self.over = true;
-            let status = self.stream.outbox.ended().map(|end| match end {
-                End::Api(error) => refuse(&error),
-                End::Status(status) => status,
-            });
-            return Poll::Ready(status.map(Err));
         };
-        if freed {
-            self.server.watches().resume(&self.stream);
-        }
-        let parts = matches!(&reply, Reply::Events(events) if events.fragment);
-        let started = self.server.now();
-        let response = self.to_response(reply);
-        self.server.latencies().watch_response(response.events.len(), self.server.since(started));
-        let limit = self.server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
-        if parts && response.encoded_len() >= limit {
-            self.charge.set(response.encoded_len());
-            self.fragments = fragments(response, limit).into();
-            return Poll::Ready(self.fragments.pop_front().map(Ok));
-        }
-        Poll::Ready(Some(Ok(response)))
+        let mut trailers = HeaderMap::new();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     }
 }
 
@@ -148,63 +227,5 @@ impl Drop for Replies {
     fn drop(&mut self) {
         self.reader.abort();
         self.server.watches().close(&self.stream);
-    }
-}
-
-/// Splits a response so that each fragment is smaller than `limit` or holds a single event. All but
-/// the last have `fragment` set.
-fn fragments(mut whole: WatchResponse, limit: usize) -> Vec<WatchResponse> {
-    let events = std::mem::take(&mut whole.events);
-    let empty = WatchResponse { fragment: true, ..whole };
-    let empty_bytes = empty.encoded_len();
-    let mut parts = Vec::new();
-    let (mut part, mut bytes) = (empty.clone(), empty_bytes);
-    for event in events {
-        let length = event.encoded_len();
-        let added = 1 + prost::length_delimiter_len(length) + length;
-        if !part.events.is_empty() && bytes + added >= limit {
-            parts.push(std::mem::replace(&mut part, empty.clone()));
-            bytes = empty_bytes;
-        }
-        bytes += added;
-        part.events.push(event);
-    }
-    part.fragment = false;
-    parts.push(part);
-    parts
-}
-
-#[cfg(test)]
-mod tests {
-    use wire::mvccpb::KeyValue;
-
-    use super::*;
-
-    fn whole(sizes: &[usize]) -> WatchResponse {
-        let event = |bytes: &usize| Event {
-            kv: Some(KeyValue { value: vec![7; *bytes].into(), ..Default::default() }),
-            ..Default::default()
-        };
-        WatchResponse {
-            watch_id: 3,
-            events: sizes.iter().map(event).collect(),
-            ..Default::default()
-        }
-    }
-
-    #[test]
-    fn fragments_are_small_and_together_they_are_the_whole() {
-        for sizes in [&[100, 100, 100][..], &[500, 1, 1, 1], &[1, 1, 500], &[90, 90, 1, 300, 5]] {
-            let whole = whole(sizes);
-            let parts = fragments(whole.clone(), 200);
-            let (last, others) = parts.split_last().unwrap();
-            assert!(!last.fragment && others.iter().all(|part| part.fragment), "{sizes:?}");
-            for part in &parts {
-                assert!(part.encoded_len() < 200 || part.events.len() == 1, "{sizes:?}");
-                assert!(!part.events.is_empty() && part.watch_id == 3);
-            }
-            let together: Vec<Event> = parts.into_iter().flat_map(|part| part.events).collect();
-            assert_eq!(together, whole.events);
-        }
     }
 }
