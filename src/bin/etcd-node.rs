@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     match config::load(&arguments, &environment) {
         Ok(Command::Run { config, notes }) => run_member(&config, &notes),
         Ok(Command::Help) => print(&config::help()),
-        Ok(Command::Version) => print(&config::version()),
+        Ok(Command::Version(selected)) => print(&config::version(selected)),
         Err(refusal) => {
             print_error(&format!("{refusal}\nSee 'etcd-node --help'."));
             ExitCode::from(refusal.exit)

@@ -119,7 +119,7 @@ pub enum Command {
     /// Print [`help`].
     Help,
     /// Print [`version`].
-    Version,
+    Version(NodeVersion),
 }
 
 /// Reads the command line (without the program name), the environment and any configuration file.
@@ -132,7 +132,10 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         return Ok(Command::Help);
     }
     if read.given.has("version") && read.given.switch("version") {
-        return Ok(Command::Version);
+        let variable = environment.iter().find(|(name, _)| name == "ETCD_ETCD_VERSION");
+        let selected =
+            read.given.text("etcd-version").parse().ok().or_else(|| variable?.1.parse().ok());
+        return Ok(Command::Version(selected.unwrap_or(NodeVersion::V3_5)));
     }
     let mut notes: Vec<String> = read
         .ignored

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use base::{
     flags::{self, Flag, Gate, Section},
-    versions::{CONVERSION_LINE, LATER_FLAGS_LINE, Program, VERSION_SETTING_LINE},
+    versions::{CONVERSION_LINE, LATER_FLAGS_LINE, NodeVersion, Program, VERSION_SETTING_LINE},
 };
 
 use super::disposition::{self, Disposition};
@@ -106,10 +106,10 @@ fn flags_page() -> String {
 
 /// Returns the output of `--version`: etcd's first line, then this program's own version.
 #[must_use]
-pub fn version() -> String {
+pub fn version(selected: NodeVersion) -> String {
     format!(
-        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the default; --etcd-version or the cluster selects the version that a member runs as\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\nOS/Arch: {}/{}\n",
-        Program::OURS.version,
+        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line follows --etcd-version, without which a member runs as the version of its cluster\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\nOS/Arch: {}/{}\n",
+        selected.full(),
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,
         std::env::consts::ARCH,
@@ -156,6 +156,6 @@ mod tests {
 
     #[test]
     fn the_version_output_starts_with_the_etcd_version_line() {
-        assert!(version().starts_with("etcd Version: 3.5.37\n"));
+        assert!(version(NodeVersion::V3_5).starts_with("etcd Version: 3.5.37\n"));
     }
 }

@@ -306,7 +306,10 @@ fn a_file_replaces_flags_and_environment() {
 #[test]
 fn help_and_version_win_over_settings() {
     let ask = |argument: &str| load(&[argument.to_owned()], &[]).unwrap();
-    assert!(matches!(ask("--version"), Command::Version));
+    assert!(matches!(ask("--version"), Command::Version(NodeVersion::V3_5)));
+    let selected = [("ETCD_ETCD_VERSION".to_owned(), "3.7".to_owned())];
+    let command = load(&["--version".to_owned()], &selected);
+    assert!(matches!(command, Ok(Command::Version(NodeVersion::V3_7))));
     assert!(matches!(ask("-h"), Command::Help));
 }
 

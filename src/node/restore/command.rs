@@ -221,7 +221,7 @@ impl Arguments {
             .collect();
         let mut config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
             Command::Run { config, .. } => config,
-            Command::Help | Command::Version => {
+            Command::Help | Command::Version(_) => {
                 return Err("these flags do not describe a member".to_owned());
             }
         };
