@@ -28,6 +28,8 @@ pub(crate) const VALUE: &[u8] = &[b'v'; 256];
 pub(crate) enum Call {
     /// Puts a new key.
     Put,
+    /// Puts a value of 1 MB.
+    LargePut,
     /// Puts a key if it does not exist, as locks and counters do.
     Txn,
     /// A linearizable read of one key.
@@ -110,6 +112,10 @@ impl Repeated for Caller {
         match self.call {
             Call::Put => {
                 let (key, value) = (key(number).into(), Bytes::from_static(VALUE));
+                self.kv.put(PutRequest { key, value, ..Default::default() }).await?;
+            }
+            Call::LargePut => {
+                let (key, value) = (key(number).into(), vec![b'v'; 1_000_000].into());
                 self.kv.put(PutRequest { key, value, ..Default::default() }).await?;
             }
             Call::Txn => self.put_if_new(key(number).into()).await?,

@@ -1,4 +1,5 @@
-//! Measures the effect of `kill -9` of the leader on the clients of the other two members.
+//! Measures the effect of a failed leader on the clients of the other two members. A frozen leader
+//! is silent, like one whose host has lost power.
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
 use std::{
@@ -7,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
 use tokio::{
     task::JoinSet,
     time::{interval, sleep, timeout},
@@ -32,13 +34,18 @@ const ROWS: [&str; 2] = ["write pause", "longest wait of a request in flight"];
 
 /// Measures `rounds` failovers of each program, alternately, and prints the medians and maximums.
 pub(crate) async fn measure(stock: &Program, rounds: usize) -> Result<()> {
+    compare(stock, rounds, Signal::SIGKILL, "kill -9 of the leader, s").await?;
+    compare(stock, rounds, Signal::SIGSTOP, "a frozen leader, s").await
+}
+
+async fn compare(stock: &Program, rounds: usize, signal: Signal, title: &str) -> Result<()> {
     let (mut own, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         report::progress(&format!("failover {} of {rounds}", round + 1));
-        theirs.push(once(stock).await.context("stock etcd")?);
-        own.push(once(&Program::Ours).await.context("etcd-node")?);
+        theirs.push(once(stock, signal).await.context("stock etcd")?);
+        own.push(once(&Program::Ours, signal).await.context("etcd-node")?);
     }
-    report::comparison_header("kill -9 of the leader, s", Some(stock));
+    report::comparison_header(title, Some(stock));
     for (row, name) in ROWS.iter().enumerate() {
         let column = |all: &[[Duration; 2]]| all.iter().map(|one| one[row]).collect::<Vec<_>>();
         let (own, theirs) = (column(&own), column(&theirs));
@@ -49,9 +56,9 @@ pub(crate) async fn measure(stock: &Program, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// Kills the leader of a new cluster, and returns the figures of [`ROWS`].
-async fn once(program: &Program) -> Result<[Duration; 2]> {
-    let mut servers = Servers::start(program, 3).await?;
+/// Signals the leader of a new cluster, and returns the figures of [`ROWS`].
+async fn once(program: &Program, signal: Signal) -> Result<[Duration; 2]> {
+    let servers = Servers::start(program, 3).await?;
     let leader = servers.leader().await?;
     let mut followers = Vec::new();
     for url in servers.urls().iter().filter(|url| **url != leader) {
@@ -65,7 +72,7 @@ async fn once(program: &Program) -> Result<[Duration; 2]> {
         }
     }
     sleep(WARM_UP).await;
-    servers.kill(&leader)?;
+    servers.signal(&leader, signal)?;
     let start = *killed.get_or_init(Instant::now);
     timeout(OUTAGE_MAX, first_write(&followers)).await.context("no write succeeded")?;
     let pause = start.elapsed();

@@ -58,6 +58,7 @@ impl Load {
             base.rsplit_once('-').context("a load has the form KIND-N, such as put-100")?;
         let what = match what {
             "put" => What::Calls(Call::Put),
+            "bigput" => What::Calls(Call::LargePut),
             "steady" => What::Steady,
             "txn" => What::Calls(Call::Txn),
             "get" => What::Calls(Call::Get),
@@ -70,7 +71,7 @@ impl Load {
             "patroni" => What::Patroni,
             "kubernetes" => What::Kubernetes,
             other => bail!(
-                "unknown load {other:?}: use put, steady, txn, get, sget, range, grant, keepalive, watch, bystanders, patroni or kubernetes"
+                "unknown load {other:?}: use put, bigput, steady, txn, get, sget, range, grant, keepalive, watch, bystanders, patroni or kubernetes"
             ),
         };
         let clients: usize = clients.parse().with_context(|| format!("the number in {name:?}"))?;

@@ -16,6 +16,7 @@ mod load;
 mod managed;
 mod neighbours;
 mod network;
+mod operations;
 mod patroni;
 mod production;
 mod protection;
@@ -103,7 +104,7 @@ struct Options {
     /// one with `keys` keys; 0 skips both.
     #[arg(long, default_value_t = 10)]
     recoveries: usize,
-    /// Number of times that the leader is killed, for each server; 0 skips this.
+    /// Number of times that the leader is killed, and frozen, for each server; 0 skips this.
     #[arg(long, default_value_t = 5)]
     failovers: usize,
     /// Measure only the loads, on the cluster that `init --auth` creates. Needs root.
@@ -118,6 +119,9 @@ struct Options {
     /// Measure only the pauses that a noisy neighbour causes.
     #[arg(long, conflicts_with = "production")]
     only_neighbours: bool,
+    /// Measure only the CPU time of lists, compactions, many watchers and changes of roles.
+    #[arg(long, conflicts_with = "production")]
+    only_operations: bool,
     /// Use this etcd-node instead of cargo's, in the measurements without a manager.
     #[arg(long, conflicts_with = "production")]
     node: Option<PathBuf>,
@@ -191,6 +195,7 @@ async fn run(options: &Options, switch: Option<Switch>) -> Result<()> {
         || only_failovers
         || only_recoveries
         || only_backups
+        || options.only_operations
         || options.only_neighbours);
     let (version, contents) = (options.against.number(), options.large.contents);
     let stock = || anyhow::Ok(Program::Stock { path: options.against.program("etcd")?, version });
@@ -208,6 +213,9 @@ async fn run(options: &Options, switch: Option<Switch>) -> Result<()> {
     if (all || options.only_neighbours) && options.rounds > 0 {
         let length = Duration::from_secs(options.seconds);
         neighbours::measure(compared()?.as_ref(), options.rounds, length).await?;
+    }
+    if (all || options.only_operations) && options.rounds > 0 {
+        operations::measure(compared()?.as_ref(), options.rounds).await?;
     }
     if (all && !options.only_ours || only_failovers) && options.failovers > 0 {
         failover::measure(&stock()?, options.failovers).await?;

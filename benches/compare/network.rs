@@ -24,7 +24,8 @@ static NETWORK: OnceLock<Network> = OnceLock::new();
 #[derive(Debug, Clone, Copy, clap::Args)]
 #[command(next_help_heading = "Distance (needs root; measures only the loads, or --protection)")]
 #[group(conflicts_with_all = [
-    "floor", "only_large", "only_neighbours", "only_failovers", "only_recoveries", "only_backups"
+    "floor", "only_large", "only_neighbours", "only_failovers", "only_recoveries", "only_backups",
+    "only_operations"
 ])]
 pub(crate) struct Distance {
     /// Round trip between any two members.

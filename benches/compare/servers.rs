@@ -11,6 +11,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use tempfile::TempDir;
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
@@ -164,10 +168,11 @@ impl Servers {
         Ok(())
     }
 
-    /// Sends SIGKILL to the node with this client URL.
-    pub(crate) fn kill(&mut self, url: &str) -> Result<()> {
-        let node = self.nodes.iter_mut().find(|node| node.url() == url);
-        Ok(node.and_then(|node| node.process.as_mut()).context("no such node")?.child.kill()?)
+    /// Sends a signal to the node with this client URL.
+    pub(crate) fn signal(&self, url: &str, signal: Signal) -> Result<()> {
+        let node = self.nodes.iter().find(|node| node.url() == url);
+        let process = node.and_then(|node| node.process.as_ref()).context("no such node")?;
+        Ok(kill(Pid::from_raw(process.child.id().try_into()?), signal)?)
     }
 
     /// Adds a learner with an empty directory, and waits until it serves the current revision.
