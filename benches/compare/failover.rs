@@ -106,8 +106,12 @@ async fn first_write(followers: &[KvClient<Channel>]) {
     for kv in followers.iter().cycle() {
         let mut kv = kv.clone();
         writes.spawn(async move { kv.put(put()).await.is_ok() });
+        let succeeded = async {
+            while !writes.join_next().await?.unwrap_or(false) {}
+            Some(())
+        };
         tokio::select! {
-            Some(Ok(true)) = writes.join_next() => return,
+            Some(()) = succeeded => return,
             _ = pace.tick() => {}
         }
     }
