@@ -51,7 +51,7 @@ use self::{
 use crate::{
     admission::{Account, AsJson, SMALL_BYTES_MAX},
     compat::{moved, redirect},
-    large::{Large, off_worker},
+    large::{Large, off_worker, without_stalling},
 };
 
 /// How many times larger than its message a JSON text may be. Base64 adds a third, and there may be
@@ -349,7 +349,8 @@ fn lines(
             let bytes = message.as_ref().map_or(0, Bytes::len);
             let convert = move || line(method, message?);
             let line = if bytes > SMALL_BYTES_MAX {
-                Box::pin(off_worker(account, bytes, convert)).await
+                let converting = off_worker(account.clone(), bytes, convert);
+                Box::pin(without_stalling(account, bytes, converting)).await
             } else {
                 convert()
             };

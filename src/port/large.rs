@@ -1,12 +1,16 @@
 //! Encodes large responses on blocking threads, so that they do not delay other calls on the same
 //! connection or worker.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    pin::pin,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use axum::{body::Body, response::Response};
 use http_body_util::BodyExt;
 use prost::Message;
-use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio::{runtime::Handle, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
 use crate::admission::{Account, Charge, Delivery, Reservation, SMALL_BYTES_MAX, Turns};
@@ -74,4 +78,23 @@ pub(crate) async fn off_worker<T: Send + 'static>(
         encode()
     });
     encoding.await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+/// Counts the member's own `work` on a response of `bytes` as progress of its delivery, so that the
+/// client does not lose its connection for reading slowly.
+pub(crate) async fn without_stalling<T>(
+    account: Option<Account>,
+    bytes: usize,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = pin!(work);
+    loop {
+        let waited = timeout(Duration::from_secs(1), &mut work).await;
+        if let Some(account) = &account {
+            account.count_delivered(bytes);
+        }
+        if let Ok(result) = waited {
+            return result;
+        }
+    }
 }
