@@ -25,6 +25,6 @@ pub use clock::{Clock, SystemClock, millis, unix_ms};
 pub use error::ErrorChain;
 pub use hex::hex;
 pub use ids::{ClusterId, Epoch, Index, MemberId, ParseIdError, Revision, Term};
-pub use size::shown_bytes;
+pub use size::{shown_bytes, shown_transfer};
 pub use table::table;
 pub use verification::VerificationLevel;

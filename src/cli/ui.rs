@@ -3,6 +3,7 @@
 
 pub(crate) mod confirm;
 mod follow;
+mod reminder;
 pub(crate) mod text;
 
 use std::{
@@ -23,6 +24,8 @@ use spec::Diagnostic;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tonic::Streaming;
 use wire::agentpb::Progress;
+
+use self::reminder::{Reminder, SILENCE_MAX};
 
 /// The interval between progress updates on a terminal.
 const LIVE_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,6 +64,8 @@ pub(crate) struct Ui {
     step: String,
     /// Present while a step runs on a terminal. Any output other than a note removes it.
     bar: Option<ProgressBar>,
+    /// Takes the place of `bar` without a terminal.
+    reminder: Option<Reminder>,
 }
 
 impl Ui {
@@ -86,6 +91,7 @@ impl Ui {
             last_update: started,
             step: String::new(),
             bar: None,
+            reminder: None,
         }
     }
 
@@ -183,10 +189,21 @@ impl Ui {
     fn show_step(&mut self, text: String) {
         self.last_update = SystemClock.now();
         match &self.bar {
-            Some(bar) => bar.set_message(text),
+            Some(bar) => return bar.set_message(text),
             None if self.is_json() => self.json_text("step", &text),
             None => self.error(&text),
         }
+        let (is_json, started) = (self.is_json(), self.started);
+        self.reminder = Some(Reminder::start(SILENCE_MAX, move || {
+            let elapsed_ms = base::millis(SystemClock.now().saturating_duration_since(started));
+            let line =
+                serde_json::json!({ "kind": "step", "text": text, "elapsed_ms": elapsed_ms });
+            drop(if is_json {
+                writeln!(io::stdout(), "{line}")
+            } else {
+                writeln!(io::stderr(), "{text}")
+            });
+        }));
     }
 
     fn json_text(&mut self, kind: &'static str, text: &str) {
@@ -280,6 +297,7 @@ impl Reporter for Ui {
     }
 
     fn note(&mut self, text: &str) {
+        let reminder = self.reminder.take();
         if self.is_json() {
             self.json_text("note", text);
         } else if let Some(bar) = &self.bar {
@@ -287,9 +305,11 @@ impl Reporter for Ui {
         } else {
             self.error(text);
         }
+        self.reminder = reminder;
     }
 
     fn clear(&mut self) {
+        self.reminder = None;
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }

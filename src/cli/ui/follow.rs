@@ -10,14 +10,17 @@ use ops::{
     reporter::{Output, Reporter, outcome_name},
 };
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{Instant, sleep_until},
+};
 use tonic::Streaming;
 use wire::agentpb::{
     Progress,
     progress::{Kind, Outcome as Verdict},
 };
 
-use crate::ui::{Ui, spinner};
+use crate::ui::{Ui, reminder::SILENCE_MAX, spinner};
 
 /// How long the line of a failed step is held back, in case the final line repeats its reason.
 const HOLD: Duration = Duration::from_secs(1);
@@ -48,7 +51,8 @@ pub(super) async fn print_progress(
     // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut held: Option<Progress> = None;
-    let (started, mut timeline) = (tokio::time::Instant::now(), Timeline::default());
+    let (started, mut timeline) = (Instant::now(), Timeline::default());
+    let mut current = CurrentStep { text: String::new(), due: started + SILENCE_MAX };
     loop {
         let mut next = tokio::select! {
             next = lines.message() => next,
@@ -56,6 +60,11 @@ pub(super) async fn print_progress(
                 if let Some(step) = held.take() {
                     view.show(&step);
                 }
+                continue;
+            }
+            () = sleep_until(current.due) => {
+                view.remind(&current.text, timeline.last_ms.max(base::millis(started.elapsed())));
+                current.due = Instant::now() + SILENCE_MAX;
                 continue;
             }
             _ = interrupts.recv() => {
@@ -72,6 +81,7 @@ pub(super) async fn print_progress(
             progress.text = ssh_user::fill(&secrets.progress(&progress.text), &ssh);
             progress.elapsed_ms =
                 timeline.stamp(progress.elapsed_ms, base::millis(started.elapsed()));
+            current.observe(progress, output);
         }
         if let Some(mut step) = held.take() {
             if let Ok(Some(last)) = &next
@@ -133,6 +143,25 @@ impl Ui {
             self.error(&last.text);
         }
         View::new(output, self).end(Verdict::Converged, success, last.elapsed_ms);
+    }
+}
+
+/// The latest state of the running step, and when to print it if nothing else is printed.
+struct CurrentStep {
+    text: String,
+    due: Instant,
+}
+
+impl CurrentStep {
+    fn observe(&mut self, line: &Progress, output: Output) {
+        match line.kind() {
+            Kind::Step | Kind::Waiting if !line.text.is_empty() => self.text.clone_from(&line.text),
+            Kind::StepDone => self.text.clear(),
+            _ => {}
+        }
+        if line.kind() != Kind::Waiting || output == Output::Json {
+            self.due = Instant::now() + SILENCE_MAX;
+        }
     }
 }
 
@@ -208,12 +237,21 @@ impl<'a> View<'a> {
             }
             (Self::Live { bar, .. }, Kind::Step | Kind::Waiting) => bar.set_message(text.clone()),
             (Self::Live { bar, .. }, _) => bar.println(stamped(text, *elapsed_ms)),
-            // Plain output shows steps but omits waiting updates.
+            // Plain output has these only as reminders.
             (Self::Plain(_), Kind::Waiting) => {}
             (Self::Plain(ui), Kind::Step) => {
                 ui.line(&stamped(&format!("{text} ..."), *elapsed_ms));
             }
             (Self::Plain(ui), _) => ui.line(&stamped(text, *elapsed_ms)),
+        }
+    }
+
+    fn remind(&mut self, text: &str, elapsed_ms: u64) {
+        let text = if text.is_empty() { "waiting for the agent" } else { text };
+        match self {
+            Self::Live { .. } => {}
+            Self::Plain(ui) => ui.line(&stamped(&format!("  {text}"), elapsed_ms)),
+            Self::Json(ui) => json_line(ui, kind_name(Kind::Waiting), text, None, elapsed_ms),
         }
     }
 
