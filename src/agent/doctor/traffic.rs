@@ -17,6 +17,9 @@ use super::{Check, Endpoint, Finding, Subject};
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Fills a packet even with jumbo frames.
 const LARGE_BYTES: usize = 10 * 1024;
+/// Announces a TLS record of 16 KiB. An agent reads to the end of the stream, and does not log a
+/// client that only disconnects.
+const UNFINISHED_RECORD: [u8; 5] = [0x16, 3, 1, 0x40, 0];
 /// Random loss also affects large requests more than small ones, but not this many in a row.
 const REPETITIONS: usize = 6;
 /// A small request has arrived, and a large one has not.
@@ -51,12 +54,8 @@ pub(super) async fn check(subject: &Subject, endpoints: &[Endpoint]) -> Vec<Find
 }
 
 /// Sends an HTTP request, and waits for the first byte of an answer.
-async fn exchange(mut io: impl AsyncRead + AsyncWrite + Unpin, padding: usize) -> io::Result<()> {
-    let padding = "x".repeat(padding);
-    let request = format!(
-        "GET /version HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\nX-Padding: {padding}\r\n\r\n"
-    );
-    io.write_all(request.as_bytes()).await?;
+async fn exchange(mut io: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    io.write_all(b"GET /version HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\n\r\n").await?;
     io.flush().await?;
     io.read_u8().await.map(drop)
 }
@@ -65,7 +64,8 @@ async fn exchange(mut io: impl AsyncRead + AsyncWrite + Unpin, padding: usize) -
 async fn arrives(address: &str, padding: usize) -> Option<bool> {
     let mut io = resolver::connect_within(address, ANSWER_MAX).await.ok()?;
     let closed = async {
-        exchange(&mut io, padding).await?;
+        io.write_all(&[&UNFINISHED_RECORD[..], &vec![0; padding]].concat()).await?;
+        io.shutdown().await?;
         // Without TLS, an agent sends its HTTP/2 settings before it has read anything.
         tokio::io::copy(&mut io, &mut tokio::io::sink()).await
     };
@@ -126,7 +126,7 @@ impl Peer {
     async fn check(&self, Endpoint { address, .. }: &Endpoint) -> Option<Finding> {
         let io = resolver::connect_within(address, ANSWER_MAX).await.ok()?;
         let (source, (name, _)) = (io.local_addr().ok()?.ip(), address.rsplit_once(':')?);
-        let attempt = async { exchange(self.tls.connect(name, io).await?, 0).await };
+        let attempt = async { exchange(self.tls.connect(name, io).await?).await };
         let Ok(result) = timeout(ANSWER_MAX, attempt).await else {
             let text = format!("the peer port {address} did not answer within {ANSWER_MAX:?}");
             return Some(Finding::not_checked(Check::Ports, text, "read that node's log"));
