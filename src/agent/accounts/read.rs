@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use plan::{KeyRange, Observation, accounts::AccountState};
 use sha2::{Digest, Sha256};
 use spec::{
-    ClusterSpec,
+    ClusterSpec, Launch,
     accounts::{Access, ROOT},
 };
 use tokio::time::{Duration, Instant, timeout};
@@ -57,7 +57,16 @@ pub(crate) fn connect(
     spec: &ClusterSpec,
     observation: &Observation,
 ) -> Result<Client, AccountError> {
-    let (voters, options) = (host::voter_launches(observation, ""), ClientOptions::default());
+    connect_to(cluster, spec, observation, &host::voter_launches(observation, ""))
+}
+
+fn connect_to(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    observation: &Observation,
+    voters: &[Launch],
+) -> Result<Client, AccountError> {
+    let options = ClientOptions::default();
     if voters.is_empty() {
         let missing = observation.missing_rights.as_ref().and_then(|it| it.known().cloned());
         return Err(missing.map_or(AccountError::NoMember, AccountError::NoRights));
@@ -65,7 +74,7 @@ pub(crate) fn connect(
     if observation.is_confined(spec) {
         return Ok(host::local_client(&cluster.host, options)?);
     }
-    Ok(host::client_of(&cluster.host, &voters, options)?)
+    Ok(host::client_of(&cluster.host, voters, options)?)
 }
 
 pub(crate) async fn read(
@@ -87,8 +96,13 @@ async fn read_if_changed(
     observation: &Observation,
     purpose: Purpose,
 ) -> Result<AccountState, AccountError> {
-    let client = connect(cluster, spec, observation)?;
-    let release = match host::voter_launches(observation, "").first() {
+    let mut voters = host::voter_launches(observation, "");
+    // New connections to another host can use up the time limit of `status` if packets are lost.
+    let is_local =
+        |it: &Launch| it.environment.get("ETCD_NAME").is_some_and(|it| cluster.host.keeps(it));
+    voters.sort_by_key(|it| purpose == Purpose::Status && !is_local(it));
+    let client = connect_to(cluster, spec, observation, &voters)?;
+    let release = match voters.first() {
         Some(voter) => host::cluster_release(&cluster.host, voter).await,
         None => None,
     };
