@@ -30,6 +30,8 @@ pub(super) struct EarlyCompaction {
     epoch: u64,
     /// The difference between the members' sizes, last measured outside a backup.
     spread: u64,
+    /// The lowest revision of the members, last seen outside a backup.
+    before_backup: i64,
     growth: Growth,
     samples: Samples,
     /// When a compaction was last found to free too little.
@@ -50,6 +52,7 @@ impl EarlyCompaction {
         // Stock etcd counts the pages that a snapshot pins as in use, and no compaction frees them.
         if work.cluster.backups.lock.try_lock().is_ok() {
             self.spread = fullest.in_use.saturating_sub(least);
+            self.before_backup = members.iter().filter_map(|it| it.revision).min().unwrap_or(0);
         }
         let in_use = fullest.in_use.min(least + self.spread);
         let percent = fullest.percent_of_quota(in_use)?;
@@ -111,6 +114,10 @@ impl EarlyCompaction {
         // A recorder that makes no progress has its own warning.
         let Some(limit) = recorded(work, self.epoch).await else { return Ok(None) };
         let mut targets = self.growth.targets(limit);
+        if work.cluster.backups.lock.try_lock().is_err() {
+            targets.extend(self.growth.targets(limit.min(self.before_backup - 1)).pop());
+            targets.sort_by_key(|it| it.revision);
+        }
         if targets.is_empty() || !members.iter().any(|it| it.is_healthy) {
             return Ok(None);
         }
@@ -121,7 +128,11 @@ impl EarlyCompaction {
         for target in &mut targets {
             target.frees = self.samples.freed_at(&client, target.revision).await?;
         }
-        Ok(self.growth.choose(&targets, self.samples.bytes()).map(|it| (oldest, it)))
+        let spared = work.cluster.backups.lock.try_lock().is_err().then_some(self.before_backup);
+        Ok(self
+            .growth
+            .choose_sparing(spared, &targets, self.samples.bytes())
+            .map(|it| (oldest, it)))
     }
 }
 

@@ -121,6 +121,17 @@ impl Growth {
         targets
     }
 
+    /// Like [`Self::choose`], but keeps the revision of a running backup if an earlier one helps.
+    pub(super) fn choose_sparing(
+        &self,
+        backup: Option<i64>,
+        targets: &[Target],
+        sampled: u64,
+    ) -> Option<Target> {
+        let earlier = targets.partition_point(|it| Some(it.revision) < backup);
+        self.choose(&targets[..earlier], sampled).or_else(|| self.choose(targets, sampled))
+    }
+
     /// Selects the mildest compaction that helps. The estimates cover `sampled` bytes of the database.
     pub(super) fn choose(&self, targets: &[Target], sampled: u64) -> Option<Target> {
         let (mildest, deepest) = (targets.first()?, targets.last()?);
@@ -216,6 +227,22 @@ mod tests {
     fn a_faster_writer_leaves_less_history_and_never_fills_the_quota() {
         let least = |rate| run(10, rate, true, 1200).iter().map(|it| it.1).min().unwrap();
         assert_eq!([3000, 8000, 20_000, 100_000].map(least), [120, 30, 10, 0]);
+    }
+
+    #[test]
+    fn a_running_backup_keeps_its_revision_unless_only_that_frees_space() {
+        let (mut growth, start) = (Growth::default(), Instant::now());
+        growth.observe(start, 0, 10 * PERCENT, 100 * PERCENT);
+        growth.observe(start + Duration::from_secs(10), 10, 90 * PERCENT, 100 * PERCENT);
+        let chosen = |backup, early: u64| {
+            let targets = [(4, early), (10, 80)].map(|(revision, percent)| Target {
+                revision,
+                keeps: Duration::ZERO,
+                frees: percent * PERCENT,
+            });
+            growth.choose_sparing(backup, &targets, 90 * PERCENT).unwrap().revision
+        };
+        assert_eq!([chosen(None, 20), chosen(Some(5), 20), chosen(Some(5), 0)], [10, 4, 10]);
     }
 
     #[test]
