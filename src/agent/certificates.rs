@@ -2,6 +2,7 @@
 //! operator rotates the CA. See docs/internals/decisions/0032.
 
 pub(crate) mod call;
+pub(crate) mod lapsed;
 pub(crate) mod refusal;
 mod registry;
 pub(crate) mod renewal;

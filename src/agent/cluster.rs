@@ -309,6 +309,8 @@ pub(crate) struct PeerLinks {
     pub(crate) members: Vec<plan::Member>,
     /// By local node, then by remote node.
     pub(crate) results: BTreeMap<String, BTreeMap<String, host::Link>>,
+    /// When `status` last reached the client ports on all other hosts.
+    pub(crate) client_ports_open_at: Option<Instant>,
 }
 
 impl PeerLinks {

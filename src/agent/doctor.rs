@@ -6,10 +6,12 @@ mod collect;
 mod credentials;
 mod disks;
 mod finding;
+pub mod metrics;
 mod names;
 mod other_etcd;
 mod permissions;
 mod ports;
+pub mod rules;
 pub(crate) mod serve;
 mod traffic;
 
@@ -88,6 +90,9 @@ impl Subject {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostDiagnosis {
     pub findings: Vec<Finding>,
+    /// Possible causes, from the metrics of its nodes. Older agents omit this.
+    #[serde(default)]
+    pub notes: Vec<host::problem::Problem>,
     /// One connection attempt for each port of the cluster.
     pub probes: Vec<Probe>,
     /// When the checks started and ended, in milliseconds since 1970 on the host's clock.
@@ -136,7 +141,7 @@ pub async fn examine(mut subject: Subject) -> HostDiagnosis {
         finding.host.clone_from(&subject.host);
     }
     let answered_ms = base::unix_ms(subject.clock.wall());
-    HostDiagnosis { findings, probes, received_ms, answered_ms }
+    HostDiagnosis { findings, notes: Vec::new(), probes, received_ms, answered_ms }
 }
 
 /// Resolves every path, which blocks on a hung mount.

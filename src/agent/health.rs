@@ -45,8 +45,9 @@ impl Verdict {
             let problem = read_only(&evidence, node)
                 .or_else(|| crashing(&evidence, node))
                 .or_else(|| rejected(&evidence, &voters, node))
+                .or_else(|| hung::problem(&evidence, state, spec, node))
                 .or_else(|| cut_off(&evidence, &voters, node))
-                .or_else(|| hung::problem(&evidence, state, node));
+                .or_else(|| busy(&evidence, state, node));
             match problem {
                 Some(problem) => problems.push(problem),
                 None => others.push(node.clone()),
@@ -104,6 +105,18 @@ fn cut_off(evidence: &Evidence<'_>, voters: &[String], node: &str) -> Option<Pro
     (!evidence.is_healthy(node) && lost.len() * 2 >= voters.len()).then(|| {
         let text = format!("it runs, but its peer connections with {} fail", lost.join(" and "));
         Problem::of_node(ProblemCode::MemberCutOff, node, text).with_remedy(check_network())
+    })
+}
+
+fn busy(evidence: &Evidence<'_>, state: &ControlState, node: &str) -> Option<Problem> {
+    let cause = if state.defragmentation.as_ref().is_some_and(|it| it.node == node) {
+        "the agents are defragmenting it"
+    } else {
+        "it is defragmenting or receiving a snapshot, as a temporary file in member/snap shows"
+    };
+    (evidence.vitals(node)?.is_copying && !evidence.is_healthy(node)).then(|| {
+        Problem::of_node(ProblemCode::MemberBusy, node, format!("it does not answer; {cause}"))
+            .advising("wait for that to finish, and do not restart it")
     })
 }
 

@@ -84,7 +84,9 @@ pub use status::rebuild::RebuildReport;
 pub use status::{
     Advice, DrainReport, StatusReport,
     client_certificates::ClientCertificateReport,
+    client_ports::is_loopback,
     layout,
+    members::clear_stale_leaders,
     table::{StatusView, status_table},
     warnings::warnings_from_api,
 };

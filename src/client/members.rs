@@ -36,6 +36,8 @@ pub struct MemberStatus {
     pub db_bytes: u64,
     /// Database bytes in use, excluding free pages.
     pub db_in_use_bytes: u64,
+    /// Reported from 3.6 on.
+    pub quota_bytes: Option<u64>,
     pub is_learner: bool,
     /// Problems that the member reports, such as alarms or a missing leader.
     pub errors: Vec<String>,
@@ -108,6 +110,7 @@ impl Client {
                 in_use => in_use,
             })
             .unwrap_or(0),
+            quota_bytes: u64::try_from(answer.db_size_quota).ok().filter(|it| *it > 0),
             is_learner: answer.is_learner,
             errors: answer.errors.iter().map(|text| text.trim().to_owned()).collect(),
             storage_version: Some(answer.storage_version).filter(|version| !version.is_empty()),

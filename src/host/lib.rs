@@ -63,7 +63,7 @@ pub use observe::{observe_host, observe_left_behind};
 pub use probe::Probe;
 pub use probe::alarms::status_has_alarms;
 pub use probe::measures::{
-    Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters,
+    Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters, read_metrics,
 };
 pub use recovery::error::RecoveryError;
 pub use spawn::spawn;

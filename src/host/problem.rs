@@ -90,7 +90,7 @@ impl Problem {
     pub fn is_failure(&self) -> bool {
         self.severity == Severity::Critical
             || matches!(self.code.area(), Area::Agents | Area::Members)
-            || self.code == ProblemCode::LinkDown
+            || matches!(self.code, ProblemCode::LinkDown | ProblemCode::ClientPortBlocked)
     }
 
     #[must_use]

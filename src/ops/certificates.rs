@@ -110,7 +110,9 @@ pub async fn register_and_update(
     let mut all = ClientCertificateReport::list(ledger.unrevoked(), now_ms);
     // An old copy of the PKI directory does not know the certificates of a newer CA.
     for reported in &report.client_certificates {
-        if !ledger.unrevoked().any(|it| it.serial == reported.serial) {
+        // Only the agent knows which long-expired certificates belong to users of the spec.
+        let is_lapsed = all.iter().all(|it| it.holder != reported.holder);
+        if is_lapsed || !ledger.unrevoked().any(|it| it.serial == reported.serial) {
             all.retain(|it| it.holder != reported.holder);
             all.push(reported.clone());
         }
@@ -142,7 +144,11 @@ async fn merge(
     let recorded: Vec<IssuedCertificate> = serde_json::from_str(&answer.issued)?;
     let known: BTreeSet<String> = recorded.iter().map(|it| it.serial.clone()).collect();
     ledger.merge(recorded, []);
-    let is_missing = |it: &&IssuedCertificate| it.is_tracked(now_ms) && !known.contains(&it.serial);
+    // The agent keeps the last certificate of a declared user, however old.
+    let last = base::certificates::newest(ledger.unrevoked(), 0);
+    let is_missing = |it: &&IssuedCertificate| {
+        (it.is_tracked(now_ms) || last.contains(it)) && !known.contains(&it.serial)
+    };
     // An older agent rejects a whole batch for one name with an `@`, so those go last.
     let (plain, newer): (Vec<_>, Vec<_>) = ledger
         .unrevoked()

@@ -43,7 +43,7 @@ pub use self::{
     current::{
         CurrentSpec, DEFAULT, current_spec, current_spec_despite_errors, is_missing, spec_to_read,
     },
-    cut_off::{CROSS_CHECK_MAX, cross_check},
+    cut_off::{CROSS_CHECK_MAX, cross_check, prefer_majority},
     dial::{file_denial, with_port},
     start::await_gone,
     this_host::{agent_port, socket},

@@ -8,10 +8,10 @@ mod round_trip;
 mod settings;
 pub mod survey;
 
-use agent::doctor::{Check, CheckStatus, ENROL, Finding, HostDiagnosis, cluster_findings};
+use agent::doctor::{Check, CheckStatus, ENROL, Finding, HostDiagnosis, cluster_findings, rules};
 use control::DrainPhase;
 use futures::future::join_all;
-use host::problem::Problem;
+use host::problem::{Problem, ProblemCode, Subject};
 use serde::Serialize;
 
 pub use self::print::text;
@@ -39,13 +39,19 @@ pub struct Diagnosis {
     /// The worst result of any finding.
     pub result: CheckStatus,
     findings: Vec<Finding>,
+    /// Possible causes. They do not affect `result`.
+    notes: Vec<Problem>,
     /// With `--endpoints`: the problems behind the findings, as in `status`.
     #[serde(skip_serializing_if = "Option::is_none")]
     problems: Option<Vec<Problem>>,
 }
 
 impl Diagnosis {
-    pub(crate) fn of_unmanaged(mut findings: Vec<Finding>, problems: Vec<Problem>) -> Self {
+    pub(crate) fn of_unmanaged(
+        mut findings: Vec<Finding>,
+        problems: Vec<Problem>,
+        notes: Vec<Problem>,
+    ) -> Self {
         findings.sort_by_key(|finding| (finding.check, std::cmp::Reverse(finding.result)));
         let result = findings.iter().map(|it| it.result).max().unwrap_or(CheckStatus::NotChecked);
         Self {
@@ -54,6 +60,7 @@ impl Diagnosis {
             hosts: Vec::new(),
             result,
             findings,
+            notes,
             problems: Some(problems),
         }
     }
@@ -68,7 +75,8 @@ impl Diagnosis {
 }
 
 pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
-    let answers = join_all(survey.hosts.iter().map(|host| survey.examine(host))).await;
+    let mut answers = join_all(survey.hosts.iter().map(|host| survey.examine(host))).await;
+    ignore_hung_ports(survey, &mut answers);
     let mut findings = settings::check(survey);
     if let Some(Ok(file)) = &survey.file {
         findings.extend(Box::pin(git::check(&file.spec)).await);
@@ -122,11 +130,30 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
         hosts: survey.hosts.iter().filter(|host| !host.is_empty()).cloned().collect(),
         result: findings.iter().map(|it| it.result).max().unwrap_or(CheckStatus::NotChecked),
         findings,
+        notes: notes(survey, &examined),
         problems: None,
     };
     let ssh = ssh_user::option(diagnosis.cluster.as_deref().unwrap_or_default());
     diagnosis.rewrite(|text| ssh_user::fill(text, &ssh));
     diagnosis
+}
+
+/// The full accept queue of a hung process looks like a firewall.
+fn ignore_hung_ports(survey: &Survey<'_>, answers: &mut [HostResponse<HostDiagnosis>]) {
+    for problem in survey.status.iter().flat_map(agent::StatusReport::problems) {
+        if let (ProblemCode::MemberHung, Subject::Node(node)) = (problem.code, problem.subject) {
+            for found in answers.iter_mut().flat_map(|it| &mut it.content) {
+                found.probes.retain(|it| it.endpoint.node.as_ref() != Some(&node));
+            }
+        }
+    }
+}
+
+fn notes(survey: &Survey<'_>, examined: &[(&str, &HostDiagnosis)]) -> Vec<Problem> {
+    let of_hosts = examined.iter().flat_map(|(_, found)| found.notes.clone());
+    let of_members = survey.status.iter().flat_map(|it| rules::of_members(&it.members));
+    // The agents promote their learners, and `status` reports what prevents that.
+    of_hosts.chain(of_members.filter(|it| it.code != ProblemCode::LearnerWaiting)).collect()
 }
 
 fn is_lost(survey: &Survey<'_>, host: &str) -> bool {

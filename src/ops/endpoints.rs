@@ -1,5 +1,7 @@
 //! Connects to an etcd cluster by its client URLs, without a spec or an agent.
 
+mod agreement;
+pub(crate) mod answer;
 pub(crate) mod reader;
 pub(crate) mod view;
 
@@ -143,9 +145,16 @@ impl EndpointOptions {
     }
 
     fn tls(&self, protocols: &[&str]) -> Result<ClientTls, Failure> {
+        self.tls_trusting(self.cacert.clone().map_or(Roots::System, Roots::File), protocols)
+    }
+
+    pub(crate) fn tls_trusting(
+        &self,
+        roots: Roots,
+        protocols: &[&str],
+    ) -> Result<ClientTls, Failure> {
         let files = self.cert.clone().zip(self.key.clone());
         let identity = files.map(|(certificate, key)| CertificateFiles { certificate, key });
-        let roots = self.cacert.clone().map_or(Roots::System, Roots::File);
         let mut settings = ClientSettings::new(identity, roots);
         settings.protocols = protocols.iter().map(|&name| name.to_owned()).collect();
         ClientTls::new(settings).map_err(|error| {

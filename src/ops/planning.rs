@@ -88,7 +88,9 @@ pub async fn plan_of(
     let state = offline::state(&environment.disk, &loaded.spec.agent.state_dir)?;
     let review = agent::review(&state, loaded, &plan, &observation);
     Ok(RenderedPlan {
-        text: review.text(&PlanView::of(&plan), &render::text(&plan)) + &backup_notes,
+        text: review.text(&PlanView::of(&plan), &render::text(&plan))
+            + &plan::known_faults::plan_notes(&loaded.spec, &observation)
+            + &backup_notes,
         json: review.json(&render::json(&plan)),
         refused: plan.has(NoteKind::Refused),
         refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),

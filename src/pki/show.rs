@@ -10,7 +10,7 @@ use tls::{Certificate, CertificateFiles, Usage, authority, issuer::ISSUER_FILE};
 use crate::{
     issue::{pair, purpose_of, stem_of},
     issuers::has_issuer,
-    store::{AUTHORITY, ISSUERS, NEXT, PkiError, Store, leaf},
+    store::{AUTHORITY, ISSUERS, NEXT, PEOPLE, PkiError, Store, leaf},
 };
 
 /// The JSON document of `pki show`.
@@ -107,6 +107,23 @@ impl Store {
             }
         }
         Ok(CertificateListing { schema: 1, rotation, certificates, elsewhere })
+    }
+
+    /// Warnings about applications whose last certificate has expired, and has no file here to
+    /// renew, as after a rebuild.
+    pub fn expired_elsewhere(&self) -> Vec<String> {
+        let ledger = self.ledger().unwrap_or_default();
+        let mut last = base::certificates::newest(ledger.unrevoked(), 0);
+        last.retain(|it| {
+            it.role == HolderRole::Client
+                && it.days_left(base::unix_ms(self.now)) < 0
+                && leaf(&self.dir.join(PEOPLE).join(&it.holder).join("client.pem")).is_err()
+        });
+        let warnings = last.iter().map(|it| {
+            let (holder, command) = (&it.holder, it.renewal_command());
+            format!("warning: the last recorded certificate of {holder} has expired. If it is still needed, run `{command}`")
+        });
+        warnings.collect()
     }
 
     fn bundle(&self, file: &Path, role: &str) -> Vec<ListedCertificate> {

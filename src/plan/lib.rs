@@ -25,6 +25,7 @@ mod etcd_version;
 mod forecast;
 mod goals;
 mod instability;
+pub mod known_faults;
 mod learner;
 mod membership;
 mod mixed;

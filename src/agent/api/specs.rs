@@ -78,6 +78,7 @@ pub(super) async fn plan(
     let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
     backup_notes.extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
     let mut text = review.text(&PlanView::of(&plan), &plan::render::text(&plan));
+    text += &plan::known_faults::plan_notes(&loaded.spec, &observation);
     text.extend(crate::accounts::lost_logins(cluster, &loaded.spec, &plan, &observation));
     let now = cluster.host.settings.clock.wall();
     if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now) {

@@ -34,8 +34,14 @@ pub(super) async fn exchange(
     let now_ms = cluster.now_ms();
     let bundle = certificate_dirs::bundle(cluster, &spec);
     let authorities = tls::authority::parse_all(&bundle);
+    let known = state.trust.issued.values().chain(&certificates);
+    let usable = known.filter(|it| {
+        !state.trust.revoked.contains(&it.serial)
+            && authorities.iter().any(|ca| ca.subject == it.authority)
+    });
+    let lapsed = Vec::from_iter(super::lapsed::lapsed(usable, &spec, now_ms).into_iter().cloned());
     certificates.retain(|it| {
-        it.is_tracked(now_ms)
+        (it.is_tracked(now_ms) || lapsed.contains(it))
             && !state.trust.issued.contains_key(&it.serial)
             && authorities.iter().any(|ca| ca.subject == it.authority)
     });
@@ -46,6 +52,8 @@ pub(super) async fn exchange(
                 "a cluster records at most {ISSUED_MAX} certificates"
             )));
         }
+        // The entry drops the records that are old at this time.
+        let now_ms = lapsed.iter().map(|it| it.expires_ms).fold(now_ms, u64::min);
         let entry = Entry::Trust(TrustEntry::Registered { certificates, now_ms });
         if !request.keeps_log_version || entry.version() <= state.entry_version {
             state =

@@ -136,7 +136,9 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         let text = format!("{fault}, so nothing can be changed");
         findings.push(Finding::problem(Check::Agents, text, next("start the other agents")));
     }
-    let problems = report.shown_problems();
+    let mut problems = report.shown_problems();
+    let stock = report.members.iter().filter(|it| it.program.is_some() && !it.is_etcd_node());
+    problems.extend(super::rules::of_versions(stock));
     findings.extend(problems.into_iter().filter_map(|it| of_problem(it, advice.as_deref())));
     findings.extend(report.client_certificates.iter().filter_map(of_valid_certificate));
     if let Some(backup) = &report.backup {

@@ -1,11 +1,13 @@
 //! Tries a TCP connection to each port that the spec advertises, and to no other address.
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{io, time::Duration};
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use spec::{ClusterSpec, host_and_port, tls::bare};
+use spec::{ClusterSpec, host_and_port};
 use tokio::time::Instant;
+
+use crate::status::client_ports::is_loopback;
 
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 const ROUND_TRIP_SAMPLES: usize = 3;
@@ -70,11 +72,6 @@ pub(super) fn endpoints(spec: &ClusterSpec, own: &str) -> Vec<Endpoint> {
     all.sort();
     all.dedup();
     all
-}
-
-fn is_loopback(host: &str) -> bool {
-    let is_here = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    host == "localhost" || bare(host).parse().is_ok_and(is_here)
 }
 
 pub(super) async fn probe(endpoints: Vec<Endpoint>) -> Vec<Probe> {

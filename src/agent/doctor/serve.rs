@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
+use host::problem::Problem;
 use spec::ClusterSpec;
 use tonic::{Code, Status};
 use wire::agentpb::{DiagnoseRequest, DiagnoseResponse};
 
-use super::{Check, Finding, Subject, collect, examine};
+use super::{Check, Finding, Subject, collect, examine, metrics::Metrics, rules};
 use crate::{
     backups::kit::check_stores,
     cluster::AgentContext,
@@ -41,8 +43,12 @@ pub(crate) async fn answer(
         let files = tokio::task::spawn_blocking(move || collect(&subject)).await;
         serde_json::to_string(&files.map_err(|error| Status::internal(error.to_string()))?)
     } else {
-        let (mut diagnosis, faults) =
-            tokio::join!(Box::pin(examine(subject)), Box::pin(check_stores(cluster)));
+        let (mut diagnosis, faults, notes) = tokio::join!(
+            Box::pin(examine(subject)),
+            Box::pin(check_stores(cluster)),
+            sample_nodes(cluster)
+        );
+        diagnosis.notes = notes;
         let remedy = "check the store and any proxy, then run `etcd-manager backup create`";
         let finding = |text| Finding::warning(Check::Backups, text, remedy).on(own);
         diagnosis.findings.extend(faults.into_iter().map(finding));
@@ -54,6 +60,21 @@ pub(crate) async fn answer(
         serde_json::to_string(&diagnosis)
     };
     Ok(DiagnoseResponse { json: json.map_err(|error| Status::internal(error.to_string()))? })
+}
+
+/// Scrapes each running node twice. `status` reports a node that does not answer.
+async fn sample_nodes(cluster: &AgentContext) -> Vec<Problem> {
+    let mut samples = Vec::new();
+    for (name, node) in cluster.host.nodes() {
+        let Some(run) = node.state.borrow().phase.running().cloned() else { continue };
+        samples.push(async move {
+            let first = Metrics::parse(&host::read_metrics(&run.launch, rules::WINDOW).await?)?;
+            tokio::time::sleep(rules::WINDOW).await;
+            let last = Metrics::parse(&host::read_metrics(&run.launch, rules::WINDOW).await?)?;
+            Some(rules::of_metrics(&name, &first, &last, cluster.host.settings.clock.wall()))
+        });
+    }
+    join_all(samples).await.into_iter().flatten().flatten().collect()
 }
 
 /// The operator's spec before the first apply. It must be a spec for this host.

@@ -8,6 +8,7 @@ use host::{
     problem::{AdvisedCommand, Precondition, Problem, ProblemCode, Remedy},
 };
 use plan::DataDir;
+use spec::ClusterSpec;
 
 use crate::{health::evidence::Evidence, quorum_loss::voters};
 
@@ -19,6 +20,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 pub(super) fn problem(
     evidence: &Evidence<'_>,
     state: &ControlState,
+    spec: &ClusterSpec,
     node: &str,
 ) -> Option<Problem> {
     let (silence, voters) = (evidence.silence(node)?, voters(state));
@@ -33,6 +35,11 @@ pub(super) fn problem(
     let remedy = if can_start(evidence, node) {
         let text = if state.paused.is_some() {
             "if that lasts, end the pause and run"
+        } else if let Some(after) = spec.supervise.restart_hung_after.filter(|_| voters.len() > 2) {
+            &format!(
+                "its agent restarts it after {} if the other hosts confirm the hang (docs/reference/health.md). Otherwise run",
+                humantime::format_duration(after)
+            )
         } else {
             "if that lasts, run"
         };
@@ -46,9 +53,12 @@ pub(super) fn problem(
 
 /// The peer port answers during a defragmentation or a snapshot, whoever has requested it.
 fn confirms(evidence: &Evidence<'_>, witness: &str, node: &str, after: Duration) -> bool {
-    evidence
-        .link(witness, node)
-        .is_some_and(|it| it.state == LinkState::Silent && it.lasted >= after)
+    // Once the accept queue of a hung process is full, its kernel drops new connections. The
+    // opposite direction then shows that the network works.
+    let is_connected = evidence.link(node, witness).is_some_and(|it| it.state == LinkState::Open);
+    evidence.link(witness, node).filter(|it| it.lasted >= after).is_some_and(|it| {
+        it.state == LinkState::Silent || it.state == LinkState::Unreachable && is_connected
+    })
 }
 
 fn can_start(evidence: &Evidence<'_>, node: &str) -> bool {

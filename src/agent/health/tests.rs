@@ -165,6 +165,26 @@ fn a_hung_process_is_restarted_only_on_complete_evidence_r8() {
 }
 
 #[test]
+fn a_hung_process_with_a_full_accept_queue_is_still_hung() {
+    let restarts = |it: &Scene| hung::needs_restart(&it.evidence(), &it.state, "n3", MINUTE);
+    let mut scene = Scene::with_hung_n3();
+    scene.sever("n1", "n3");
+    scene.sever("n2", "n3");
+    assert!(!restarts(&scene), "the network may be at fault");
+    scene.link("n3", "n1", LinkState::Open);
+    scene.link("n3", "n2", LinkState::Open);
+    assert_eq!(scene.verdict().0, [ProblemCode::MemberHung]);
+    assert!(restarts(&scene));
+}
+
+#[test]
+fn a_defragmentation_is_named() {
+    let mut scene = Scene::with_hung_n3();
+    scene.vitals("n3").is_copying = true;
+    assert_eq!(scene.verdict().0, [ProblemCode::MemberBusy]);
+}
+
+#[test]
 fn restarts_of_hung_processes_are_limited_r16() {
     let mut state = ControlState::default();
     for now_ms in (0..=24 * 60).map(|minute| minute * 60_000) {

@@ -5,6 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use base::certificates::{IssuedCertificate, newest};
 use control::TrustRecord;
 use serde::{Deserialize, Serialize};
+use spec::ClusterSpec;
+
+use crate::certificates::lapsed::lapsed;
 
 /// The newest certificate of a user or application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,7 @@ impl ClientCertificateReport {
 /// unreadable bundle hides none.
 pub(super) fn recorded(
     trust: &TrustRecord,
+    spec: &ClusterSpec,
     bundle: &str,
     now_ms: u64,
 ) -> Vec<ClientCertificateReport> {
@@ -74,5 +78,9 @@ pub(super) fn recorded(
         !trust.revoked.contains(&it.serial)
             && (authorities.is_empty() || authorities.iter().any(|ca| ca.subject == it.authority))
     });
-    ClientCertificateReport::list(usable, now_ms)
+    let mut all = ClientCertificateReport::list(usable.clone(), now_ms);
+    all.extend(
+        lapsed(usable, spec, now_ms).into_iter().map(|it| ClientCertificateReport::of(it, now_ms)),
+    );
+    all
 }

@@ -19,7 +19,7 @@ use crate::{
         drain,
         facts::{ClusterFacts, Scope, StatusFacts},
         legacy,
-        members::{members, quorum, several_builds},
+        members::{clear_stale_leaders, members, quorum, several_builds},
         notes::notes,
         problems,
         recovery::loss_warning,
@@ -77,6 +77,7 @@ fn describe_cluster(report: &mut StatusReport, facts: &StatusFacts, cluster: &Cl
     let answered = observation.nodes.iter().find_map(|node| node.status.known());
     report.cluster_id = answered.map(|status| status.cluster.to_string());
     report.members = members(state, spec, observation, answers);
+    clear_stale_leaders(&mut report.members);
     for member in report.members.iter_mut().filter(|it| cluster.unobserved.contains(&it.name)) {
         "unknown".clone_into(&mut member.state);
     }
@@ -87,8 +88,12 @@ fn describe_cluster(report: &mut StatusReport, facts: &StatusFacts, cluster: &Cl
     report.removed = *stale == Some(StaleState::Removed);
     report.quorum = quorum(spec, state, observation);
     report.weak_points = zones::weak_points(report, observation);
-    report.client_certificates =
-        client_certificates::recorded(&state.trust, &cluster.bundle, base::unix_ms(facts.now));
+    report.client_certificates = client_certificates::recorded(
+        &state.trust,
+        spec,
+        &cluster.bundle,
+        base::unix_ms(facts.now),
+    );
 }
 
 /// Returns the warnings, and adds the sections of the report that they are based on.
@@ -103,6 +108,7 @@ fn find_warnings(
     report.quorum.tolerance = report.quorum.tolerance.min(verdict.tolerance.unwrap_or(i64::MAX));
     let mut found = add_comparison(report, state, spec, answers);
     found.extend(verdict.problems);
+    found.extend(cluster.blocked_client_ports.clone());
     found.extend(loss_warning(state, now_ms));
     found.extend(accounts::warning(cluster));
     found.extend(warnings::of_setup(cluster));

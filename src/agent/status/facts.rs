@@ -51,6 +51,7 @@ pub(super) struct ClusterFacts {
     pub(super) accounts: Option<AccountState>,
     pub(super) clock_warnings: Vec<String>,
     pub(super) open_peer_port: Option<Problem>,
+    pub(super) blocked_client_ports: Option<Problem>,
     /// The trusted CAs, in PEM.
     pub(super) bundle: String,
     pub(super) backups: Option<BackupFacts>,

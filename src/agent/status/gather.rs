@@ -1,4 +1,4 @@
-//! Collects the facts for the status document. All of its I/O is here.
+//! Collects the facts for the status document. All of its I/O starts here.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     health::evidence::Evidence,
     hosts::{self, HostAnswer},
     status::{
-        AgentReport, HostReport, StatusReport,
+        AgentReport, HostReport, StatusReport, client_ports,
         evaluate::evaluate,
         facts::{BackupFacts, ClusterFacts, Scope, StatusFacts},
         unmanaged,
@@ -66,8 +66,10 @@ async fn observe(
     let was_removed = was_removed(cluster, state, &spec, &answers);
     let unobserved = unmanaged::mark_unknown(&mut observation, state, &answers);
     let (goal, history) = (Goal::Converge(ApplyOptions::default()), host::history(state));
-    let (plan, accounts) =
-        accounts::plan(cluster, &goal, &spec, &observation, &history, Purpose::Status).await;
+    let ((plan, accounts), blocked_client_ports) = futures::join!(
+        accounts::plan(cluster, &goal, &spec, &observation, &history, Purpose::Status),
+        Box::pin(client_ports::check(cluster, &spec, &observation)),
+    );
     let backups =
         if spec.backup.is_some() { Some(list_backups(cluster, &answers).await) } else { None };
     ClusterFacts {
@@ -75,6 +77,7 @@ async fn observe(
         hosts: hosts(cluster, state, &spec, &answers),
         clock_warnings: cluster.clock_warnings(),
         open_peer_port: outdated::peer_port_warning(cluster, &spec, &observation),
+        blocked_client_ports,
         bundle: certificate_dirs::bundle(cluster, &spec),
         spec,
         answers,

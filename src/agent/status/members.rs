@@ -107,6 +107,15 @@ pub(super) fn members(
         .collect()
 }
 
+/// A leader whose disk is frozen does not learn that a later term has started.
+pub fn clear_stale_leaders(members: &mut [MemberReport]) {
+    let leads = |it: &MemberReport| it.role.as_deref() == Some("leader");
+    let term = members.iter().filter(|it| leads(it)).filter_map(|it| it.term).max();
+    for member in members.iter_mut().filter(|it| leads(it) && it.term < term) {
+        member.role = None;
+    }
+}
+
 fn listed<'a>(members: &'a [Member], name: &str, observed: &NodeObservation) -> Option<&'a Member> {
     let id = observed.status.known().map(|status| status.member);
     members.iter().find(|member| Some(member.id) == id || member.name == name)
@@ -186,6 +195,15 @@ mod tests {
             placed(&mut member, &spec, Some(&listed));
             assert_eq!((member.role.as_deref(), member.non_voting), (Some(shown), learner));
         }
+    }
+
+    #[test]
+    fn only_the_leader_of_the_latest_term_is_shown() {
+        let mut members = [(2, "leader"), (3, "leader"), (4, "follower")].map(|(term, role)| {
+            MemberReport { term: Some(term), role: Some(role.to_owned()), ..unknown_member("n") }
+        });
+        clear_stale_leaders(&mut members);
+        assert_eq!(members.map(|it| it.role.unwrap_or_default()), ["", "leader", "follower"]);
     }
 
     fn host(number: u8, version: &str, entry_version: u32) -> HostReport {

@@ -7,7 +7,7 @@ use host::{
     MemberReport,
     problem::{Problem, ProblemCode, Subject},
 };
-use plan::{Action, Observation, Plan, Process};
+use plan::{Action, Observation, Plan, Process, known_faults::is_unsound};
 
 use crate::{
     hosts::HostAnswer,
@@ -21,8 +21,6 @@ use crate::{
 
 /// Warn below this much free disk space. The WAL grows by 64 MiB at a time.
 const FREE_MIN: u64 = 512 * 1024 * 1024;
-/// etcd versions whose members can become inconsistent after a crash.
-const UNSOUND: [&str; 3] = ["3.5.0", "3.5.1", "3.5.2"];
 /// A node is flapping after this many restarts, if the last one is recent.
 const RESTARTS_MAX: u64 = 3;
 const RECENT_S: u64 = 3600;
@@ -101,12 +99,12 @@ pub fn warnings_from_api(members: &[MemberReport]) -> Vec<Problem> {
     space_warnings(members, false, None).into_iter().chain(each).chain(unsound(members)).collect()
 }
 
-/// Warns about members that run an `UNSOUND` version.
+/// Warns about members that can become inconsistent after a crash.
 fn unsound(members: &[MemberReport]) -> Option<Problem> {
     let unsound: Vec<String> = members
         .iter()
         .filter_map(|member| {
-            let version = member.version.as_deref().filter(|version| UNSOUND.contains(version))?;
+            let version = member.version.as_deref().filter(|version| is_unsound(version))?;
             Some(format!("{} ({version})", member.name))
         })
         .collect();

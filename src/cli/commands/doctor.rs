@@ -17,7 +17,7 @@ use wire::agentpb::progress;
 use crate::{
     options::{
         ScopeArgs,
-        endpoints::{ENDPOINTS, EndpointArgs},
+        endpoints::{ENDPOINTS, EndpointArgs, MetricsArgs},
         output_format,
         parsed::Parsed,
     },
@@ -34,6 +34,8 @@ pub(crate) struct Doctor {
     output: Output,
     #[command(flatten)]
     endpoints: EndpointArgs,
+    #[command(flatten)]
+    metrics: MetricsArgs,
 }
 
 pub(crate) async fn run(
@@ -43,7 +45,8 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     let endpoints = arguments.endpoints.options(&arguments.scope.agent_options.tls)?;
     let diagnosis = if let Some(options) = &endpoints {
-        Box::pin(ops::unmanaged::health::diagnose(options, environment.clock.wall())).await?
+        let (urls, now) = (&arguments.metrics.metrics_urls, environment.clock.wall());
+        Box::pin(ops::unmanaged::health::diagnose(options, urls, now)).await?
     } else {
         let mut survey = Box::pin(Survey::start(&arguments.scope, environment)).await?;
         if let (Ok((agent, _)), Ok(report)) = (&mut survey.entry, &mut survey.status) {

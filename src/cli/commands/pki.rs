@@ -398,6 +398,7 @@ fn renewed(store: &Store, lifetime: Option<Duration>, ui: &mut Ui) -> Result<Out
     if let Some(failed) = failed {
         return Err(failed.into());
     }
+    store.expired_elsewhere().iter().for_each(|it| ui.error(it));
     if done.is_empty() {
         ui.line(
             "no certificate here expires soon; if a host still warns, copy its directory to it again",
@@ -479,6 +480,7 @@ async fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Ou
         }
         Output::Text => ui.print(&listing::table(&shown)),
     }
+    store.expired_elsewhere().iter().for_each(|it| ui.error(it));
     let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
     match bad.count() {
         0 if shown.certificates.is_empty() => Err(none()),

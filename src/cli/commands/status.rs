@@ -33,7 +33,7 @@ pub(crate) use self::plugin::PluginOutput;
 use crate::{
     options::{
         AgentArgs, TIMEOUT_DEFAULT,
-        endpoints::{ENDPOINTS, EndpointArgs},
+        endpoints::{ENDPOINTS, EndpointArgs, MetricsArgs},
         output_format,
         parsed::Parsed,
     },
@@ -76,6 +76,8 @@ pub(crate) struct Status {
     pub(crate) output: Output,
     #[command(flatten)]
     endpoints: EndpointArgs,
+    #[command(flatten)]
+    metrics: MetricsArgs,
 }
 
 impl Status {
@@ -113,7 +115,12 @@ fn time_limit(text: &str) -> Result<Duration, &'static str> {
 pub(crate) fn check(status: &Status, environment: &Environment) -> Result<PluginOutput, Failure> {
     let limit = status.timeout.unwrap_or(CHECK_TIMEOUT_DEFAULT);
     if let Some(options) = status.endpoints.options(&status.agent_options.tls)? {
-        return unmanaged::check(&options, limit, environment.clock.wall());
+        return unmanaged::check(
+            &options,
+            &status.metrics.metrics_urls,
+            limit,
+            environment.clock.wall(),
+        );
     }
     let file = status.file_for("--check")?;
     let poll = |limit| fetch::status_within(limit, file, &status.agent_options);
@@ -131,8 +138,9 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     if let Some(options) = status.endpoints.options(&status.agent_options.tls)? {
+        let (urls, now) = (&status.metrics.metrics_urls, environment.clock.wall());
         let report =
-            Box::pin(ops::unmanaged::health::status(&options, environment.clock.wall())).await?;
+            Box::pin(ops::unmanaged::health::status(&options, urls, Duration::MAX, now)).await?;
         match status.output {
             Output::Json => ui.json(&report)?,
             Output::Text => ui.print(&unmanaged::text(&report, ui.has_colour())),
@@ -150,6 +158,7 @@ pub(crate) async fn run(
         let mut agent = connect::agent_for(file, &status.agent_options).await?;
         let mut report = connect::status(&mut agent).await?;
         connect::cross_check(&mut report, file, &status.agent_options).await;
+        connect::prefer_majority(&mut report, file, &status.agent_options, Duration::MAX).await;
         register_and_update(&mut agent, &mut report, file, environment, ui).await;
         report
     };

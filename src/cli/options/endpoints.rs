@@ -32,6 +32,20 @@ pub(crate) struct EndpointArgs {
     password_file: Option<PathBuf>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct MetricsArgs {
+    /// etcd's --listen-metrics-urls, separated by commas, if its client URLs serve no metrics, as
+    /// in k3s and RKE2
+    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = metrics_url)]
+    #[arg(requires = ENDPOINTS, help_heading = UNMANAGED)]
+    pub(crate) metrics_urls: Vec<String>,
+}
+
+fn metrics_url(text: &str) -> Result<String, &'static str> {
+    let is_http = matches!(text.split_once("://"), Some(("http" | "https", _)));
+    is_http.then(|| text.to_owned()).ok_or("expected a URL such as http://127.0.0.1:2381")
+}
+
 impl EndpointArgs {
     pub(crate) const fn is_given(&self) -> bool {
         !self.etcd_urls.is_empty()

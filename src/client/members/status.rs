@@ -34,6 +34,8 @@ pub(super) struct StatusResponse {
     pub(super) is_learner: bool,
     #[prost(string, tag = "11")]
     pub(super) storage_version: String,
+    #[prost(int64, tag = "12")]
+    pub(super) db_size_quota: i64,
     #[prost(message, optional, tag = "13")]
     pub(super) downgrade: Option<DowngradeInfo>,
 }

@@ -93,8 +93,13 @@ impl Counters {
 }
 
 /// Scrapes a node of this host once. `None` if it does not answer within `limit`.
+pub async fn read_metrics(launch: &Launch, limit: Duration) -> Option<String> {
+    tokio::time::timeout(limit, page(launch)).await.ok()?.ok()
+}
+
+/// Like [`read_metrics`], for the node's load.
 pub async fn read_counters(launch: &Launch, limit: Duration) -> Option<Counters> {
-    let page = tokio::time::timeout(limit, page(launch)).await.ok()?.ok()?;
+    let page = read_metrics(launch, limit).await?;
     Some(Counters::parse(&page)).filter(|counters| *counters != Counters::default())
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// A difference from the spec, or work in progress.
+    /// A difference from the spec, work in progress, or a possible cause that `doctor` has seen.
     Note,
     /// The cluster serves, but needs attention.
     Warning,
@@ -66,11 +66,14 @@ codes! {
     MemberUnhealthy = "member-unhealthy", Warning, Members;
     MemberCutOff = "member-cut-off", Warning, Members;
     MemberHung = "member-hung", Warning, Members;
+    MemberBusy = "member-busy", Warning, Members;
     MemberCrashing = "member-crashing", Warning, Members;
     ReadOnlyDisk = "read-only-disk", Warning, Members;
     CertificateRejected = "certificate-rejected", Warning, Members;
     LinkDown = "link-down", Warning, Network;
     LinkUnstable = "link-unstable", Warning, Network;
+    ClientPortBlocked = "client-port-blocked", Warning, Network;
+    ClusterSplit = "cluster-split", Critical, Cluster;
     ClusterReplaced = "cluster-replaced", Critical, Cluster;
     ReplacedClusterRuns = "replaced-cluster-runs", Critical, Cluster;
     CorruptAlarm = "corrupt-alarm", Critical, Cluster;
@@ -84,6 +87,7 @@ codes! {
     UnitOverwritten = "unit-overwritten", Warning, Cluster;
     EjectUnfinished = "eject-unfinished", Warning, Cluster;
     UnsoundVersion = "unsound-version", Warning, Cluster;
+    VersionFault = "version-fault", Warning, Cluster;
     PossibleDataLoss = "possible-data-loss", Warning, Cluster;
     AutoRecoveryUnavailable = "auto-recovery-unavailable", Warning, Cluster;
     AuthenticationOff = "authentication-off", Warning, Cluster;
@@ -120,6 +124,13 @@ codes! {
     UploadFailing = "upload-failing", Warning, Backups;
     RebuildNotReady = "rebuild-not-ready", Warning, Backups;
     ClockSkew = "clock-skew", Warning, Clocks;
+    DiskLatency = "disk-latency", Note, Disks;
+    SlowPeer = "slow-peer", Note, Network;
+    FrequentElections = "frequent-elections", Note, Cluster;
+    MemberLagging = "member-lagging", Note, Cluster;
+    LearnerWaiting = "learner-waiting", Note, Cluster;
+    ManyWatchers = "many-watchers", Note, Cluster;
+    ManyLeases = "many-leases", Note, Cluster;
     SpecUnreadable = "spec-unreadable", Note, Cluster;
     ChangePending = "change-pending", Note, Cluster;
     ChangeWaiting = "change-waiting", Note, Cluster;

@@ -50,7 +50,22 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
             add_remedy(&mut page, remedy);
         }
     }
+    add_notes(&mut page, diagnosis);
     page.finish()
+}
+
+fn add_notes(page: &mut Page, diagnosis: &Diagnosis) {
+    let mut notes = Vec::from_iter(&diagnosis.notes);
+    notes.sort_by_key(|it| it.code.as_str());
+    for alike in notes.chunk_by(|a, b| a.remedy == b.remedy) {
+        page.gap();
+        for note in alike {
+            page.labelled("note:", Tone::Strong, &format!("{} [{}]", note.text, note.code));
+        }
+        if let Some(remedy) = &alike[0].remedy {
+            add_remedy(page, &remedy.to_string());
+        }
+    }
 }
 
 /// Puts a final command on its own line, where it can be copied.
@@ -102,8 +117,15 @@ mod tests {
             Finding::passed(Check::Settings, "fine"),
         ];
         let (hosts, result) = (Vec::new(), CheckStatus::Problem);
-        let diagnosis =
-            Diagnosis { schema: 1, problems: None, cluster: None, hosts, result, findings };
+        let diagnosis = Diagnosis {
+            schema: 1,
+            notes: Vec::new(),
+            problems: None,
+            cluster: None,
+            hosts,
+            result,
+            findings,
+        };
         let expected = "\
 ports         partly checked
 clocks        not checked

@@ -132,6 +132,9 @@ impl<'a> Survey<'a> {
         (survey.status, survey.is_applied) = (status, applied.is_some());
         if let Ok(report) = &mut survey.status {
             connect::cross_check(report, path, &scope.agent_options).await;
+            if !scope.local {
+                connect::prefer_majority(report, path, &scope.agent_options, CALL_MAX).await;
+            }
         }
         survey.loaded = applied.or_else(|| survey.file.clone()?.ok());
         survey.hosts = survey.select_hosts()?;

@@ -3,7 +3,8 @@
 
 use std::{io, time::Duration};
 
-use base::{Revision, limits::scan_time};
+use agent::doctor::metrics::Metrics;
+use base::{MemberId, Revision, limits::scan_time};
 use client::{Client, ClientError, HEALTH_KEY, KvHash, Member, MemberStatus};
 use disk::DiskFile;
 use host::Counters;
@@ -17,6 +18,8 @@ use super::{EndpointOptions, Endpoints};
 const PROBE_MAX: Duration = Duration::from_secs(5);
 /// The longest wait for a part of a snapshot. The first may take longer: `etcd-node` reads its database beforehand.
 const CHUNK_MAX: Duration = Duration::from_secs(120);
+/// The connections that are made to reach a certain member through a balancer.
+const BALANCED_MAX: usize = 6;
 
 pub(crate) struct MemberReader {
     pub(crate) url: String,
@@ -80,6 +83,29 @@ impl MemberReader {
         Counters::parse(&self.page("/metrics").await.unwrap_or_default().1)
     }
 
+    /// The metrics at `url`, if they are those of this member.
+    pub(crate) async fn metrics(&self, url: &str, member: MemberId) -> Option<Metrics> {
+        let is_own = url == self.url;
+        let scrape = async {
+            for _ in 0..if is_own { BALANCED_MAX } else { 1 } {
+                let (_, page) = client::page(url, "/metrics", self.page_tls.as_ref()).await.ok()?;
+                let found = Metrics::parse(&page)?;
+                if found.member.as_ref().map_or(is_own, |it| it.parse() == Ok(member)) {
+                    return Some(found);
+                }
+            }
+            None
+        };
+        timeout(PROBE_MAX, scrape).await.ok()?
+    }
+
+    /// Makes an idle member sync its WAL. etcd passes `alarm list` through its log, as for
+    /// `etcdctl endpoint health`. A reply can overtake the sync of its own entry, but not an earlier one.
+    pub(crate) async fn cause_syncs(&self) -> Result<(), ClientError> {
+        Box::pin(self.client.alarms()).await?;
+        Box::pin(self.client.alarms()).await.map(drop)
+    }
+
     pub(crate) async fn serves_v2(&self) -> bool {
         matches!(self.page("/v2/stats/self").await, Some((200 | 401, _)))
     }
@@ -95,14 +121,7 @@ impl MemberReader {
     /// The certificate of the client port.
     pub(crate) async fn certificate(&self) -> Option<Certificate> {
         let tls = self.page_tls.as_ref().filter(|_| self.has_tls())?;
-        let uri: Uri = self.url.parse().ok()?;
-        let (host, port) = (uri.host()?, uri.port_u16().unwrap_or(443));
-        let connect = async {
-            let stream = tls::resolver::connect(&format!("{host}:{port}")).await.ok()?;
-            tls.connect(host, stream).await.ok()
-        };
-        let stream = timeout(PROBE_MAX, Box::pin(connect)).await.ok()??;
-        Certificate::parse(stream.peer_certificates().first()?).ok()
+        certificate_at(&self.url, tls).await
     }
 
     /// Whether a client without a certificate or a password can read. `None` if that is unclear.
@@ -123,6 +142,17 @@ impl MemberReader {
             Err(_) => None,
         }
     }
+}
+
+pub(crate) async fn certificate_at(url: &str, tls: &ClientTls) -> Option<Certificate> {
+    let uri: Uri = url.parse().ok()?;
+    let (host, port) = (uri.host()?, uri.port_u16().unwrap_or(443));
+    let connect = async {
+        let stream = tls::resolver::connect(&format!("{host}:{port}")).await.ok()?;
+        tls.connect(host, stream).await.ok()
+    };
+    let stream = timeout(PROBE_MAX, Box::pin(connect)).await.ok()??;
+    Certificate::parse(stream.peer_certificates().first()?).ok()
 }
 
 /// A client for a call that reads the member's whole database.

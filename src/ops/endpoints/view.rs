@@ -1,62 +1,85 @@
-//! Asks each endpoint once for its identity and health, and one of them for the member list.
+//! Finds the members behind a list of URLs, and sets aside those that disagree with the majority.
+
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use agent::layout::printable;
 use base::{ClusterId, MemberId};
-use client::{Client, ClientError, Member, MemberStatus};
+use client::{Client, Member};
 use futures::future::join_all;
+use host::problem::{Problem, ProblemCode};
 
-use super::{EndpointOptions, Endpoints, describe, login_problem, reader::MemberReader};
+use super::{
+    EndpointOptions, Endpoints,
+    agreement::Suspects,
+    answer::{Conflicts, MemberAnswer},
+    describe, login_problem,
+};
 use crate::outcome::{Failure, REFUSED};
 
 /// A cluster of which at least one member has answered.
+#[derive(Default)]
 pub(crate) struct ClusterView {
     pub(crate) id: ClusterId,
+    /// Empty behind a grpc-proxy, which hides them.
     pub(crate) members: Vec<Member>,
     /// One per member that answered, however many URLs lead to it.
     pub(crate) answers: Vec<MemberAnswer>,
-    /// The URLs that did not answer, each with the cause.
+    /// The URLs that did not answer for this cluster, each with the cause.
     pub(crate) unreachable: Vec<(String, String)>,
+    /// The members whose advertised URLs lead elsewhere, as a loopback address or a balancer does.
+    pub(crate) hidden: Vec<MemberId>,
+    pub(crate) split: Option<Split>,
+    pub(crate) suspects: Suspects,
     /// Set if a member rejected the caller.
     login_problem: Option<String>,
 }
 
-pub(crate) struct MemberAnswer {
-    pub(crate) reader: MemberReader,
-    pub(crate) status: MemberStatus,
-    /// Why the member is unhealthy.
-    pub(crate) fault: Option<String>,
+/// The URLs lead to several clusters. The view describes the largest.
+pub(crate) struct Split {
+    pub(crate) text: String,
+    /// Whether the others have left a majority that still serves.
+    pub(crate) has_majority: bool,
+}
+
+impl Split {
+    pub(crate) fn refusal(&self) -> Failure {
+        let next = "Pass the URLs of only the cluster that you mean to --endpoints, without --cluster. If they should be one cluster, run `etcd-manager doctor` with these URLs first";
+        Failure::new(REFUSED, format!("{}. {next}", self.text))
+    }
 }
 
 impl ClusterView {
+    /// Refuses URLs that lead to several clusters.
     pub(crate) async fn connect(options: &EndpointOptions) -> Result<Self, Failure> {
-        let endpoints = options.endpoints()?;
-        let given = endpoints.urls();
-        let mut view = Self {
-            id: ClusterId::default(),
-            members: Vec::new(),
-            answers: Vec::new(),
-            unreachable: Vec::new(),
-            login_problem: None,
-        };
-        view.ask(&endpoints, &given).await?;
-        let members = view.list_members().await?;
-        if options.discovers_members {
-            let rest = members.iter().filter(|it| view.answer_of(it.id).is_none());
-            let mut urls: Vec<&str> =
-                rest.flat_map(|it| &it.client_urls).map(String::as_str).collect();
-            // The member list must not move the password or the data to plain text.
-            let scheme = if endpoints.tls.is_some() { "https://" } else { "http" };
-            urls.retain(|url| !given.contains(url) && url.starts_with(scheme));
-            view.ask(&endpoints, &urls).await?;
-        }
-        Ok(Self { members, ..view })
+        let view = Self::survey(options).await?;
+        view.split.as_ref().map(Split::refusal).map_or(Ok(view), Err)
     }
 
-    async fn ask(&mut self, endpoints: &Endpoints, urls: &[&str]) -> Result<(), Failure> {
-        let answers = join_all(urls.iter().map(|url| ask_member(endpoints, url))).await;
+    pub(crate) async fn survey(options: &EndpointOptions) -> Result<Self, Failure> {
+        let endpoints = options.endpoints()?;
+        let mut view = Self::default();
+        view.ask(&endpoints, &endpoints.urls()).await;
+        if !view.answers.iter().all(MemberAnswer::is_proxy) {
+            view.answers.retain(|it| !it.is_proxy());
+            if options.discovers_members {
+                view.discover(&endpoints).await;
+            }
+        }
+        // An unhealthy member's list may be stale.
+        view.answers.sort_by_key(|it| (it.members.is_err(), it.fault.is_some()));
+        if view.answers.first().is_none_or(|it| it.members.is_err()) {
+            return Err(view.unreadable());
+        }
+        let conflicts = Conflicts::among(&view.answers).await;
+        view.keep_largest_side(&conflicts);
+        Ok(view)
+    }
+
+    async fn ask(&mut self, endpoints: &Endpoints, urls: &[&str]) {
+        let answers = join_all(urls.iter().map(|url| MemberAnswer::ask(endpoints, url))).await;
         for (url, answer) in urls.iter().zip(answers) {
             match answer {
-                Ok(answer) => self.add(answer)?,
+                Ok(answer) => self.answers.push(answer),
                 Err(error) => {
                     self.login_problem =
                         self.login_problem.take().or_else(|| login_problem(&error));
@@ -64,50 +87,98 @@ impl ClusterView {
                 }
             }
         }
-        // An unhealthy member's list may be stale.
-        self.answers.sort_by_key(|it| it.fault.is_some());
-        Ok(())
     }
 
-    fn add(&mut self, answer: MemberAnswer) -> Result<(), Failure> {
-        let found = answer.status.cluster;
-        if let Some(first) = self.answers.first().filter(|_| found != self.id) {
-            let text = format!(
-                "{} belongs to cluster {}, but {} to cluster {found}. Pass the URLs of one cluster to --endpoints, without --cluster",
-                first.reader.url, self.id, answer.reader.url
-            );
-            return Err(Failure::new(REFUSED, text));
-        }
-        self.id = found;
-        if self.answer_of(answer.status.member).is_none() {
-            self.answers.push(answer);
-        }
-        Ok(())
+    async fn discover(&mut self, endpoints: &Endpoints) {
+        let given = endpoints.urls();
+        let mut rest = Vec::from_iter(self.answers.iter().flat_map(MemberAnswer::listed).cloned());
+        rest.retain(|it| self.answer_of(it.id).is_none());
+        // A loopback URL that several members advertise is not an address on this machine.
+        let is_shared = |url: &str| {
+            let all = self.answers.iter().flat_map(MemberAnswer::listed);
+            let owners = all.filter(|it| it.client_urls.iter().any(|own| own == url));
+            BTreeSet::from_iter(owners.map(|it| it.id)).len() > 1
+                && spec::host_and_port(url).is_some_and(|(host, _)| agent::is_loopback(host))
+        };
+        let all =
+            BTreeSet::from_iter(rest.iter().flat_map(|it| &it.client_urls).map(String::as_str));
+        let (shared, mut urls): (Vec<&str>, Vec<&str>) =
+            all.into_iter().partition(|it| is_shared(it));
+        // The member list must not move the password or the data to plain text.
+        let scheme = if endpoints.tls.is_some() { "https://" } else { "http" };
+        urls.retain(|url| !given.contains(url) && url.starts_with(scheme));
+        self.ask(endpoints, &urls).await;
+        let leads_elsewhere = |url: &String| {
+            shared.contains(&url.as_str()) || self.answers.iter().any(|it| it.reader.url == *url)
+        };
+        let hidden = rest.iter().filter(|it| it.client_urls.iter().any(leads_elsewhere));
+        self.hidden = hidden.map(|it| it.id).filter(|id| self.answer_of(*id).is_none()).collect();
     }
 
-    async fn list_members(&self) -> Result<Vec<Member>, Failure> {
-        let mut causes: Vec<String> = self.unreachable.iter().map(|it| it.1.clone()).collect();
-        let mut rejection = self.login_problem.clone();
-        for answer in &self.answers {
-            match answer.reader.members().await {
-                Ok(mut members) => {
-                    members.sort_by(|a, b| a.name.cmp(&b.name));
-                    return Ok(members);
-                }
-                Err(error) => {
-                    rejection = rejection.or_else(|| login_problem(&error));
-                    causes.push(describe(&error));
-                }
+    fn keep_largest_side(&mut self, conflicts: &Conflicts) {
+        let ids = Vec::from_iter(self.answers.iter().map(|it| it.status.member));
+        let mut sides: Vec<(Vec<usize>, Vec<MemberAnswer>)> = Vec::new();
+        for (at, answer) in self.answers.drain(..).enumerate() {
+            let fits = |side: &[usize]| side.iter().all(|it| !conflicts.split.contains(&(at, *it)));
+            if let Some((positions, answers)) = sides.iter_mut().find(|it| fits(&it.0)) {
+                positions.push(at);
+                answers.push(answer);
+            } else {
+                sides.push((vec![at], vec![answer]));
             }
         }
-        if let Some(problem) = rejection {
-            return Err(Failure::failed(format!("cannot read from the cluster: {problem}")));
+        sides.sort_by_key(|it| Reverse(size(&it.1)));
+        let (positions, largest) = sides.remove(0);
+        let others = Vec::from_iter(sides.into_iter().map(|it| it.1));
+        self.id = largest[0].status.cluster;
+        self.members = largest[0].listed().iter().filter(|it| it.id.get() != 0).cloned().collect();
+        self.members.sort_by(|a, b| a.name.cmp(&b.name));
+        self.split = (!others.is_empty()).then(|| describe_split(&largest, &others));
+        for url in others.iter().flatten().map(|it| &it.reader.url) {
+            if self.members.iter().any(|it| it.client_urls.contains(url)) {
+                self.unreachable.push((url.clone(), format!("{url} serves a separate cluster")));
+            }
         }
+        for answer in largest {
+            if self.answer_of(answer.status.member).is_none() {
+                self.answers.push(answer);
+            }
+        }
+        let within = conflicts
+            .diverged
+            .iter()
+            .filter(|(a, b)| positions.contains(a) && positions.contains(b));
+        let voters = Vec::from_iter(self.voters().map(|it| it.id));
+        self.suspects = Suspects::of(&within.map(|&(a, b)| (ids[a], ids[b])).collect(), &voters);
+    }
+
+    fn unreadable(&self) -> Failure {
+        let errors = || self.answers.iter().filter_map(|it| it.members.as_ref().err());
+        if let Some(problem) =
+            self.login_problem.clone().or_else(|| errors().find_map(login_problem))
+        {
+            return Failure::failed(format!("cannot read from the cluster: {problem}"));
+        }
+        let mut causes: Vec<String> = self.unreachable.iter().map(|it| it.1.clone()).collect();
+        causes.extend(errors().map(describe));
         causes.dedup();
-        Err(Failure::failed(format!(
+        Failure::failed(format!(
             "cannot read from the cluster: {}\nCheck that etcd runs at --endpoints. With TLS, check --cacert, --cert and --key",
             causes.join("; ")
-        )))
+        ))
+    }
+
+    /// The split and the diverged members, without remedies.
+    pub(crate) fn disagreements(&self) -> Vec<Problem> {
+        let split =
+            self.split.iter().map(|it| Problem::of_cluster(ProblemCode::ClusterSplit, &it.text));
+        let positions = self.answers.iter().map(|MemberAnswer { status, .. }| {
+            let name = self.name_of(status.member);
+            format!("{name} has revision {} at index {}", status.revision, status.applied)
+        });
+        let names = Vec::from_iter(self.suspects.members.iter().map(|id| self.name_of(*id)));
+        let outvoted = (self.suspects.are_outvoted || names.is_empty()).then_some(names.as_slice());
+        split.chain(divergence(outvoted, &Vec::from_iter(positions).join(", "))).collect()
     }
 
     pub(crate) fn answer_of(&self, id: MemberId) -> Option<&MemberAnswer> {
@@ -120,27 +191,64 @@ impl ClusterView {
         named.map_or_else(|| id.to_string(), |it| printable(&it.name))
     }
 
-    pub(crate) fn healthy_voters(&self) -> impl Iterator<Item = &MemberAnswer> {
-        self.answers.iter().filter(|it| it.fault.is_none() && !it.status.is_learner)
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|it| !it.is_learner)
     }
 
-    /// Clients that can write. Only `restore --prefix` may call this.
-    pub(crate) fn into_writers(self) -> Vec<Client> {
+    /// Leaves out the suspects.
+    pub(crate) fn healthy_voters(&self) -> impl Iterator<Item = &MemberAnswer> {
+        let serving = self.answers.iter().filter(|it| it.is_healthy_voter());
+        serving.filter(|it| !self.suspects.members.contains(&it.status.member))
+    }
+
+    /// Clients that can write, the suspects last. Only `restore --prefix` may call this.
+    pub(crate) fn into_writers(mut self) -> Vec<Client> {
+        self.answers.sort_by_key(|it| self.suspects.members.contains(&it.status.member));
         self.answers.into_iter().map(|it| it.reader.client).collect()
     }
 }
 
-async fn ask_member(endpoints: &Endpoints, url: &str) -> Result<MemberAnswer, ClientError> {
-    let reader = MemberReader::new(endpoints, url)?;
-    let status = reader.status().await?;
-    let fault = if status.is_learner {
-        // A learner serves no linearizable reads.
-        status.leader.is_none().then(|| "it has no leader".to_owned())
-    } else {
-        match reader.catch_up().await {
-            Err(error @ ClientError::WrongUser { .. }) => return Err(error),
-            result => result.err().as_ref().map(describe),
-        }
+/// One problem for each outvoted member, or a dispute if there is no majority.
+pub(crate) fn divergence(outvoted: Option<&[String]>, evidence: &str) -> Vec<Problem> {
+    let Some(names) = outvoted else {
+        let text =
+            format!("the members' data differs, and no majority is known to agree ({evidence})");
+        return vec![Problem::of_cluster(ProblemCode::DataDisputed, text)];
     };
-    Ok(MemberAnswer { reader, status, fault })
+    let text = format!("its data differs from the majority's ({evidence})");
+    names.iter().map(|name| Problem::of_node(ProblemCode::MemberDivergent, name, &text)).collect()
+}
+
+/// The number of a side's voters, whether or not they were asked.
+fn size(side: &[MemberAnswer]) -> usize {
+    side[0].listed().iter().filter(|it| !it.is_learner).count()
+}
+
+fn describe_split(largest: &[MemberAnswer], others: &[Vec<MemberAnswer>]) -> Split {
+    let describe = |side: &[MemberAnswer]| {
+        let urls = Vec::from_iter(side.iter().map(|it| it.reader.url.as_str()));
+        format!("{} ({})", urls.join(" and "), side[0].identity())
+    };
+    // An unrelated cluster is a mistake in the URLs, and either one may be meant.
+    let has_left = |stray: &MemberAnswer| {
+        largest[0].listed().iter().any(|it| {
+            it.client_urls.contains(&stray.reader.url)
+                || stray.listed().iter().any(|own| own.peer_urls == it.peer_urls)
+        })
+    };
+    let has_majority = largest.iter().any(MemberAnswer::is_healthy_voter)
+        && others.iter().all(|side| size(side) <= size(largest) && has_left(&side[0]))
+        && others
+            .iter()
+            .flatten()
+            .filter(|it| it.is_healthy_voter())
+            .all(|it| it.listed().len() < size(largest));
+    let (own, rest) =
+        (describe(largest), Vec::from_iter(others.iter().map(|it| describe(it))).join(", "));
+    let text = if has_majority {
+        format!("the cluster is split: {rest} runs apart from the majority at {own}")
+    } else {
+        format!("the URLs lead to {} separate clusters: {own}, {rest}", others.len() + 1)
+    };
+    Split { text, has_majority }
 }

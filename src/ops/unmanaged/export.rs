@@ -17,17 +17,22 @@ pub fn restore_commands(cluster: &UnmanagedCluster, file: &str, now_ms: u64) -> 
     let tool = if has_etcdutl { "etcdutl" } else { "etcdctl" };
     let can_bump = Version::parse(&cluster.version).is_none_or(|it| it >= BUMP_SINCE);
     let bump = if can_bump { BUMP } else { "" };
-    let peers = cluster
-        .voters
-        .iter()
-        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+    // A backup through a grpc-proxy has no peer URLs.
+    let is_known = cluster.voters.iter().any(|(_, urls)| !urls.is_empty());
+    let single = [("default".to_owned(), vec!["http://localhost:2380".to_owned()])];
+    let voters = if is_known { cluster.voters.as_slice() } else { &single };
+    let peers =
+        voters.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     let (file, peers) = (word(file), word(&Vec::from_iter(peers).join(",")));
     let mut lines = vec![
         format!("# To restore the whole cluster, use the {tool} of etcd {}.", cluster.version),
         "# Stop ALL members. On each one's host, copy the file and run the command with its name:"
             .to_owned(),
     ];
-    lines.extend(cluster.voters.iter().map(|(name, urls)| format!(
+    if !is_known {
+        lines.push("# The backup lacks the member list, so this command creates ONE member. For more, set each one's name and peer URL, and list them all in --initial-cluster.".to_owned());
+    }
+    lines.extend(voters.iter().map(|(name, urls)| format!(
         "{tool} snapshot restore {file} --name={} --data-dir={} --initial-advertise-peer-urls={} --initial-cluster={peers} --initial-cluster-token=restored-{now_ms}{bump}",
         word(name),
         word(&format!("{}.restored", name.replace('/', "_"))),

@@ -1,9 +1,17 @@
-//! `status` and `doctor` by endpoints. They take no snapshot and compute no hash.
+//! `status` and `doctor` by endpoints. They take no snapshot, and only `doctor` computes hashes.
 
-use std::{collections::BTreeSet, time::SystemTime};
+mod certificates;
+mod hashes;
+mod remedy;
+mod sample;
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
 
 use agent::{
-    doctor::{Check, CheckStatus, Finding},
+    doctor::{Check, CheckStatus, Finding, rules},
     layout::printable,
 };
 use base::{
@@ -13,17 +21,18 @@ use base::{
 use client::Member;
 use futures::future::join_all;
 use host::{
-    MemberReport,
+    Counters, MemberReport,
     problem::{Area, Problem, ProblemCode},
 };
 use serde::Serialize;
 
+use self::{
+    remedy::remedy,
+    sample::{Sample, Window},
+};
 use crate::{
     doctor::Diagnosis,
-    endpoints::{
-        EndpointOptions,
-        view::{ClusterView, MemberAnswer},
-    },
+    endpoints::{EndpointOptions, answer::MemberAnswer, view::ClusterView},
     outcome::Failure,
 };
 
@@ -35,17 +44,19 @@ const UNKNOWN: &str = "unknown";
 const UNUSED_BYTES_MIN: u64 = 100 << 20;
 /// A shorter history is harmless.
 const REVISIONS_MIN: i64 = 10_000;
-const DEFRAGMENT: &str = "`etcdctl defrag --command-timeout=10m` on one member at a time";
 
 /// The document of `status --endpoints`.
 #[derive(Debug, Default, Serialize)]
 pub struct UnmanagedStatus {
     schema: u32,
     pub cluster_id: String,
+    /// 0 behind a grpc-proxy, which hides the member list.
     pub voters: usize,
     pub healthy_voters: usize,
     /// The voters that were not asked.
     pub unknown_voters: usize,
+    /// The unknown voters that have no URL of their own, but are connected to a healthy member.
+    pub connected_voters: usize,
     /// How many more voters may fail; `None` if that is unknown, or there is no quorum.
     pub tolerance: Option<usize>,
     pub members: Vec<MemberReport>,
@@ -54,19 +65,44 @@ pub struct UnmanagedStatus {
     pub not_checked: Vec<Finding>,
 }
 
+/// Spends at most a quarter of `limit` on sampling a disk.
 pub async fn status(
     options: &EndpointOptions,
+    metrics_urls: &[String],
+    limit: Duration,
     now: SystemTime,
 ) -> Result<UnmanagedStatus, Failure> {
-    let view = Box::pin(ClusterView::connect(options)).await?;
-    Ok(observe(&view, now).await.0)
+    let view = Box::pin(ClusterView::survey(options)).await?;
+    let window = Window::AtMost(rules::WINDOW.min(limit / 4));
+    Ok(Box::pin(observe(&view, metrics_urls, window, now)).await.0)
 }
 
-/// Also tests anonymous access. `status` does not, because etcd logs each rejected connection.
-pub async fn diagnose(options: &EndpointOptions, now: SystemTime) -> Result<Diagnosis, Failure> {
-    let view = Box::pin(ClusterView::connect(options)).await?;
-    let (mut status, mut findings) = observe(&view, now).await;
-    if status.healthy_voters == status.voters {
+/// Adds the checks that cost more, or that etcd logs as rejected connections.
+pub async fn diagnose(
+    options: &EndpointOptions,
+    metrics_urls: &[String],
+    now: SystemTime,
+) -> Result<Diagnosis, Failure> {
+    let view = Box::pin(ClusterView::survey(options)).await?;
+    let (mut status, mut findings, mut notes) =
+        Box::pin(observe(&view, metrics_urls, Window::Whole(rules::WINDOW), now)).await;
+    notes.extend(rules::of_members(&status.members));
+    let mut problems = rules::of_versions(status.members.iter());
+    if status.voters > 1 && view.healthy_voters().count() > 1 {
+        match Box::pin(hashes::compare(&view)).await {
+            Ok(finding) => findings.push(finding),
+            Err(found) => found.into_iter().for_each(|it| status.add(it)),
+        }
+    }
+    let of_peers = certificates::of_peers(&view, options, now).await;
+    for outcome in certificates::of_files(options, now).into_iter().chain(of_peers) {
+        match outcome {
+            Ok(finding) => findings.push(finding),
+            Err(problem) => problems.push(*problem),
+        }
+    }
+    let has_failure = status.problems.iter().chain(&problems).any(Problem::is_failure);
+    if status.healthy_voters == status.voters && !has_failure {
         findings.push(Finding::passed(Check::Cluster, status.summary()));
     }
     let mut open = Vec::new();
@@ -86,6 +122,7 @@ pub async fn diagnose(options: &EndpointOptions, now: SystemTime) -> Result<Diag
         let text = format!("clients need no certificate or password at {}", open.join(", "));
         status.add(Problem::of_cluster(ProblemCode::AuthenticationOff, text));
     }
+    status.extend(problems);
     findings.extend(status.problems.iter().map(finding));
     findings.extend(status.not_checked);
     let on_host = crate::doctor::ON_HOST.into_iter().chain([Check::Settings]);
@@ -94,31 +131,44 @@ pub async fn diagnose(options: &EndpointOptions, now: SystemTime) -> Result<Diag
     let has_certificate = findings
         .iter()
         .any(|it| it.check == Check::Certificates && it.result != CheckStatus::NotChecked);
-    let partly = "peer, client and CA certificates; only server certificates were checked";
+    let partly = "other clients' certificates, and the CA files on the hosts";
     findings.extend(on_host.map(|check| {
         let is_partial = has_certificate && check == Check::Certificates;
         Finding::not_checked(check, if is_partial { partly } else { text }, remedy)
     }));
-    Ok(Diagnosis::of_unmanaged(findings, status.problems))
+    Ok(Diagnosis::of_unmanaged(findings, status.problems, notes))
 }
 
 fn finding(problem: &Problem) -> Finding {
     let check = match problem.code.area() {
+        _ if problem.code == ProblemCode::CertificateRejected => Check::Certificates,
         Area::Disks => Check::Disks,
         Area::Certificates => Check::Certificates,
         _ => Check::Cluster,
     };
     let finding = if problem.is_failure() { Finding::problem } else { Finding::warning };
-    finding(check, format!("{} [{}]", problem.text, problem.code), remedy(&problem.code))
+    let remedy = problem.remedy.as_ref().map(ToString::to_string).unwrap_or_default();
+    finding(check, format!("{} [{}]", problem.text, problem.code), remedy)
 }
 
-/// Also returns the checks that passed.
-async fn observe(view: &ClusterView, now: SystemTime) -> (UnmanagedStatus, Vec<Finding>) {
-    let (members, certificates) = tokio::join!(
-        join_all(view.members.iter().map(|it| member_report(view, it))),
+/// Also returns the checks that passed, and the notes from the metrics.
+async fn observe(
+    view: &ClusterView,
+    metrics_urls: &[String],
+    window: Window,
+    now: SystemTime,
+) -> (UnmanagedStatus, Vec<Finding>, Vec<Problem>) {
+    let (samples, certificates) = tokio::join!(
+        join_all(view.answers.iter().map(|it| Sample::take(view, it, metrics_urls, window))),
         join_all(view.answers.iter().map(|it| it.reader.certificate())),
     );
-    let (mut status, mut passed) = (UnmanagedStatus::new(view.id.to_string(), members), Vec::new());
+    let (mut status, mut passed, mut notes) = (evaluate(view, &samples), Vec::new(), Vec::new());
+    for (answer, sample) in view.answers.iter().zip(&samples) {
+        let name = view.name_of(answer.status.member);
+        notes.extend(
+            sample.iter().flat_map(|it| rules::of_metrics(&name, &it.first, &it.last, now)),
+        );
+    }
     for (url, cause) in &view.unreachable {
         if !view.members.iter().any(|it| it.client_urls.contains(url)) {
             status.add(Problem::of_cluster(ProblemCode::MemberUnhealthy, cause));
@@ -142,10 +192,73 @@ async fn observe(view: &ClusterView, now: SystemTime) -> (UnmanagedStatus, Vec<F
             ));
         }
     }
-    (status, passed)
+    (status, passed, notes)
 }
 
-async fn member_report(view: &ClusterView, member: &Member) -> MemberReport {
+/// `samples` has one item for each answer.
+fn evaluate(view: &ClusterView, samples: &[Option<Sample>]) -> UnmanagedStatus {
+    let behind_proxy = view.answers.iter().filter(|_| view.members.is_empty()).map(|it| Member {
+        id: it.status.member,
+        name: String::new(),
+        peer_urls: Vec::new(),
+        client_urls: Vec::new(),
+        is_learner: it.status.is_learner,
+    });
+    let listed = view.members.iter().cloned().chain(behind_proxy);
+    let mut members = Vec::from_iter(listed.map(|it| member_report(view, &it, samples)));
+    agent::clear_stale_leaders(&mut members);
+    let mut status = UnmanagedStatus::new(view.id.to_string(), members);
+    view.disagreements().into_iter().for_each(|it| status.add(it));
+    let unknown = view.members.iter().zip(&status.members).filter(|it| it.1.health == UNKNOWN);
+    let (hidden, unasked): (Vec<&Member>, Vec<&Member>) =
+        unknown.map(|it| it.0).partition(|it| view.hidden.contains(&it.id));
+    status.connected_voters = hidden
+        .iter()
+        .filter(|it| !it.is_learner && is_connected(view, it, samples) == Some(true))
+        .count();
+    for (members, text, remedy) in [
+        (unasked, "not asked", "pass --cluster, or every member's URL to --endpoints"),
+        (
+            hidden,
+            "not asked, because their client URL is a loopback address or leads to another member",
+            "run this command on each member's host, or pass URLs that reach each member",
+        ),
+    ] {
+        let names = Vec::from_iter(members.iter().map(|it| view.name_of(it.id))).join(", ");
+        if !names.is_empty() {
+            status.not_checked.insert(
+                0,
+                Finding::not_checked(Check::Cluster, format!("{names}: {text}"), remedy),
+            );
+        }
+    }
+    if view.members.is_empty() {
+        (status.voters, status.healthy_voters, status.tolerance) = (0, 0, None);
+        let (text, remedy) =
+            ("a grpc-proxy hides the member list", "pass the members' own URLs to --endpoints");
+        status.not_checked.insert(0, Finding::not_checked(Check::Cluster, text, remedy));
+    }
+    status
+}
+
+/// Whether a healthy member has a peer connection with a member that cannot be asked.
+fn is_connected(view: &ClusterView, member: &Member, samples: &[Option<Sample>]) -> Option<bool> {
+    let witnesses = view.answers.iter().zip(samples).filter(|it| it.0.fault.is_none());
+    let lists = witnesses.flat_map(|it| it.1).map(|it| &it.last.peers).filter(|it| !it.is_empty());
+    let seen = lists.map(|peers| peers.get(&member.id.to_string()) == Some(&true)).max();
+    seen.filter(|_| view.hidden.contains(&member.id))
+}
+
+/// The smaller distance from the others' commit index at the two scrapes.
+fn lag(own: &Sample, all: &[Option<Sample>]) -> Option<u64> {
+    let behind = |at: fn(&Sample) -> Counters| {
+        let furthest = all.iter().flatten().filter_map(|it| at(it).committed).max()?;
+        Some(furthest.saturating_sub(at(own).applied?))
+    };
+    behind(|it| it.first.counters).min(behind(|it| it.last.counters))
+}
+
+fn member_report(view: &ClusterView, member: &Member, samples: &[Option<Sample>]) -> MemberReport {
     let listed = MemberReport {
         name: view.name_of(member.id),
         id: Some(member.id.to_string()),
@@ -155,22 +268,27 @@ async fn member_report(view: &ClusterView, member: &Member) -> MemberReport {
         role: member.is_learner.then(|| "learner".to_owned()),
         ..MemberReport::default()
     };
-    let Some(MemberAnswer { reader, status, fault }) = view.answer_of(member.id) else {
+    let found = view.answers.iter().zip(samples).find(|it| it.0.status.member == member.id);
+    let Some((MemberAnswer { status, fault, .. }, sample)) = found else {
         let failed = view.unreachable.iter().find(|(url, _)| member.client_urls.contains(url));
         let (health, reason) = match failed {
             Some((_, cause)) => (UNREACHABLE, Some(cause.clone())),
             None if member.name.is_empty() => {
                 (UNREACHABLE, Some("it has never started".to_owned()))
             }
+            None if is_connected(view, member, samples) == Some(false) => {
+                (UNREACHABLE, Some("no member that answered is connected to it".to_owned()))
+            }
             None => (UNKNOWN, None),
         };
         return MemberReport { health: health.to_owned(), reason, ..listed };
     };
-    let counters = reader.counters().await;
+    let counters = sample.as_ref().map(|it| it.last.counters).unwrap_or_default();
     let role = if status.leader == Some(member.id) { "leader" } else { "follower" };
+    let is_outvoted = view.suspects.are_outvoted && view.suspects.members.contains(&member.id);
     MemberReport {
         state: "running".to_owned(),
-        health: if fault.is_some() { UNHEALTHY } else { HEALTHY }.to_owned(),
+        health: if fault.is_some() || is_outvoted { UNHEALTHY } else { HEALTHY }.to_owned(),
         reason: fault.clone(),
         role: listed.role.or_else(|| Some(role.to_owned())),
         term: Some(status.term.get()),
@@ -179,9 +297,10 @@ async fn member_report(view: &ClusterView, member: &Member) -> MemberReport {
         revision: Some(status.revision.get()),
         db_bytes: Some(status.db_bytes),
         db_in_use_bytes: Some(status.db_in_use_bytes),
-        quota_bytes: counters.quota_bytes,
+        quota_bytes: counters.quota_bytes.or(status.quota_bytes),
+        lag: sample.as_ref().and_then(|it| lag(it, samples)),
         compact_revision: counters.compacted,
-        fsync_ms: counters.fsync_since_start().map(base::millis),
+        fsync_ms: sample.as_ref().and_then(Sample::fsync).map(base::millis),
         version: Some(printable(&status.version)),
         errors: status.errors.iter().map(|it| printable(it)).collect(),
         ..listed
@@ -202,10 +321,7 @@ impl UnmanagedStatus {
             healthy_voters,
             unknown_voters,
             tolerance: healthy_voters.checked_sub(majority).filter(|_| unknown_voters == 0),
-            not_checked: not_asked(&members)
-                .into_iter()
-                .chain(members.iter().filter_map(not_checked))
-                .collect(),
+            not_checked: members.iter().filter_map(not_checked).collect(),
             ..Self::default()
         };
         let corrupt = members.iter().flat_map(|it| &it.errors).find(|it| it.contains("CORRUPT"));
@@ -236,23 +352,48 @@ impl UnmanagedStatus {
         Self { members, ..status }
     }
 
+    /// Whether some voter's health is unknown.
+    pub const fn is_incomplete(&self) -> bool {
+        self.voters == 0 || self.unknown_voters > self.connected_voters
+    }
+
     fn add(&mut self, problem: Problem) {
         let remedy = remedy(&problem.code);
-        self.problems.push(problem.advising(remedy));
+        self.extend([problem.advising(remedy)]);
+    }
+
+    fn extend(&mut self, advised: impl IntoIterator<Item = Problem>) {
+        self.problems.extend(advised);
         self.problems.sort_by_key(|it| std::cmp::Reverse((it.severity, it.is_failure())));
     }
 
     pub fn summary(&self) -> String {
         let Self { cluster_id, voters, healthy_voters, .. } = self;
+        if *voters == 0 {
+            let verb = if self.members.iter().any(|it| it.reason.is_none()) {
+                "serves"
+            } else {
+                "serves no"
+            };
+            return format!("cluster {cluster_id}: {verb} reads through a proxy");
+        }
+        let has = |code: ProblemCode| self.problems.iter().any(|it| it.code == code);
         let rest = match (self.tolerance, self.unknown_voters) {
-            (Some(_), _) if self.problems.iter().any(|it| it.code == ProblemCode::QuotaFull) => {
+            _ if has(ProblemCode::ClusterSplit) => ", SPLIT".to_owned(),
+            _ if has(ProblemCode::MemberDivergent) || has(ProblemCode::DataDisputed) => {
+                ", DATA DIFFERS".to_owned()
+            }
+            (Some(_), _) if has(ProblemCode::QuotaFull) => {
                 ", NO WRITES (space quota full)".to_owned()
             }
             (Some(0), _) => ", survives no further failure".to_owned(),
             (Some(1), _) => ", survives 1 failure".to_owned(),
             (Some(more), _) => format!(", survives {more} failures"),
             (None, 0) => String::new(),
-            (None, unknown) => format!(", {unknown} not asked (see --cluster)"),
+            (None, unknown) if unknown == self.connected_voters => {
+                format!(", {unknown} more connected")
+            }
+            (None, unknown) => format!(", {unknown} not asked"),
         };
         format!("cluster {cluster_id}: {healthy_voters} of {voters} voters healthy{rest}")
     }
@@ -291,65 +432,24 @@ fn member_problems(members: &[MemberReport]) -> Vec<Problem> {
     found
 }
 
-fn not_asked(members: &[MemberReport]) -> Option<Finding> {
-    let unknown = members.iter().filter(|it| it.health == UNKNOWN);
-    let names: Vec<&str> = unknown.map(|it| it.name.as_str()).collect();
-    let text = format!("{}: not asked", names.join(", "));
-    let remedy = "pass --cluster, or every member's URL to --endpoints";
-    (!names.is_empty()).then(|| Finding::not_checked(Check::Cluster, text, remedy))
-}
-
 fn not_checked(member: &MemberReport) -> Option<Finding> {
-    let (text, remedy) =
-        if !Release::parse(member.version.as_deref()?)?.can(Capability::DetailedStatus) {
-            ("this version does not report its alarms and unused space", "run `etcdctl alarm list`")
-        } else if member.quota_bytes.is_none() || member.compact_revision.is_none() {
-            (
-                "its client URL lacks the metrics for quota, compaction or sync time",
-                "read them at etcd's --listen-metrics-urls",
-            )
-        } else {
-            return None;
-        };
-    Some(Finding::not_checked(Check::Cluster, format!("{}: {text}", member.name), remedy))
-}
-
-/// Advice that needs only etcd's own tools.
-fn remedy(code: &ProblemCode) -> String {
-    let reclaim = format!(
-        "delete unused keys or raise etcd's --quota-backend-bytes if necessary. Run `etcdctl compact --physical REVISION` with the current revision, which discards the history, and {DEFRAGMENT}"
-    );
-    let text = match code {
-        ProblemCode::QuotaFull => return format!("{reclaim}. Then run `etcdctl alarm disarm`"),
-        ProblemCode::QuotaNearlyFull => return reclaim,
-        ProblemCode::Fragmented => {
-            return format!("run {DEFRAGMENT}. That member does not serve meanwhile");
-        }
-        ProblemCode::NoQuorum => "start or reconnect the missing members",
-        ProblemCode::QuorumUnknown => {
-            "check the other members from their own hosts, and start or reconnect them"
-        }
-        ProblemCode::NoRedundancy => {
-            "repair the unhealthy members, and restart no other until then"
-        }
-        ProblemCode::CorruptAlarm => {
-            "find the member that differs with `etcdctl endpoint hashkv --cluster`, replace it, then run `etcdctl alarm disarm`"
-        }
-        ProblemCode::NoCompaction => {
-            "start etcd with --auto-compaction-retention=1h, or run `etcdctl compact REVISION` regularly"
-        }
-        ProblemCode::UnsoundVersion => "upgrade to 3.5.3 or later",
-        ProblemCode::MixedVersions => "finish the upgrade, one member at a time",
-        ProblemCode::SlowDisk => {
-            "use a faster or dedicated disk. The figure is the mean since the member started"
-        }
-        ProblemCode::CertificateWarning => "renew the file in etcd's --cert-file",
-        ProblemCode::AuthenticationOff => {
-            "give every client credentials. Then use TLS with etcd's --client-cert-auth, or create the user root and run `etcdctl auth enable`"
-        }
-        _ => "check that member's service, log, disk and network",
+    let (text, remedy) = if !Release::parse(member.version.as_deref()?)?
+        .can(Capability::DetailedStatus)
+    {
+        ("this version does not report its alarms and unused space", "run `etcdctl alarm list`")
+    } else if member.quota_bytes.is_none() || member.compact_revision.is_none() {
+        (
+            if member.quota_bytes.is_none() {
+                "no metrics were found for its quota, compaction, disk and load"
+            } else {
+                "no metrics were found for its compaction, disk and load"
+            },
+            "pass etcd's --listen-metrics-urls to --metrics-urls. For k3s and RKE2, that is http://127.0.0.1:2381 on the member's host; their option etcd-expose-metrics opens the port to other hosts",
+        )
+    } else {
+        return None;
     };
-    text.to_owned()
+    Some(Finding::not_checked(Check::Cluster, format!("{}: {text}", member.name), remedy))
 }
 
 #[cfg(test)]

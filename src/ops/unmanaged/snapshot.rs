@@ -16,9 +16,8 @@ use crate::{
         },
     },
     endpoints::{
-        EndpointOptions, login_problem, missing_role,
-        reader::SnapshotError,
-        view::{ClusterView, MemberAnswer},
+        EndpointOptions, answer::MemberAnswer, login_problem, missing_role, reader::SnapshotError,
+        view::ClusterView,
     },
     environment::Environment,
     outcome::{Failure, REFUSED},
@@ -38,7 +37,7 @@ pub async fn usage(
     let download = move |dir: &Path, environment: &Environment| {
         let (disk, path) = (&*environment.disk, dir.join("snapshot.db"));
         block_on(Box::pin(async {
-            let view = ClusterView::connect(&options).await?;
+            let view = ClusterView::survey(&options).await?;
             let (facts, _) =
                 from_any(&view, async |source| receive(source, disk, &path).await).await?.0;
             // The open file outlasts its directory.
@@ -70,7 +69,12 @@ async fn largest_database(view: &ClusterView) -> Option<Database> {
     Some(Database {
         member: view.name_of(status.member),
         bytes: status.db_bytes,
-        quota_bytes: reader.counters().await.quota_bytes.filter(|bytes| *bytes > 0),
+        quota_bytes: reader
+            .counters()
+            .await
+            .quota_bytes
+            .filter(|bytes| *bytes > 0)
+            .or(status.quota_bytes),
         free_bytes: status.db_bytes.checked_sub(status.db_in_use_bytes),
     })
 }
@@ -83,7 +87,7 @@ pub(super) fn take(
     environment: &Environment,
 ) -> Result<(Manifest, Vec<String>), Failure> {
     block_on(Box::pin(async {
-        let view = ClusterView::connect(options).await?;
+        let view = ClusterView::survey(options).await?;
         let taken =
             from_any(&view, async |source| take_from(&view, source, path, environment).await);
         let ((manifest, own), mut warnings) = taken.await?;
@@ -108,11 +112,20 @@ async fn from_any<T>(
     view: &ClusterView,
     attempt: impl AsyncFn(&MemberAnswer) -> Result<T, Failure>,
 ) -> Result<(T, Vec<String>), Failure> {
+    if let Some(split) = view.split.as_ref().filter(|it| !it.has_majority) {
+        return Err(split.refusal());
+    }
     let mut sources: Vec<&MemberAnswer> = view.healthy_voters().collect();
     sources.sort_by_key(|it| it.status.leader == Some(it.status.member));
     let mut errors: Vec<String> = view.unreachable.iter().map(|it| it.1.clone()).collect();
     errors.extend(view.answers.iter().filter_map(|it| it.fault.clone()));
-    if sources.is_empty() {
+    let doctor = "run `etcd-manager doctor --endpoints URLS --cluster`";
+    errors.extend(view.disagreements().into_iter().map(|it| it.advising(doctor).to_string()));
+    if sources.is_empty() && !view.suspects.members.is_empty() {
+        errors.push(
+            "To save one member's data regardless, pass only its URL, without --cluster".to_owned(),
+        );
+    } else if sources.is_empty() {
         errors.push("Start or reconnect the missing members. `etcd-manager status --endpoints URLS --cluster` lists them".to_owned());
         return Err(Failure::failed(format!(
             "cannot take a snapshot: no voter that answered has a quorum\n{}",
@@ -169,8 +182,8 @@ async fn take_from(
     let (reader, revision) = (&source.reader, facts.revision);
     let (keys, hash) = tokio::join!(reader.count_keys(revision), reader.hash(revision));
     let node = view.name_of(source.status.member);
-    let voters = view.members.iter().filter(|it| !it.is_learner);
-    let voters: Vec<_> = voters.map(|it| (view.name_of(it.id), it.peer_urls.clone())).collect();
+    let voters: Vec<_> =
+        view.voters().map(|it| (view.name_of(it.id), it.peer_urls.clone())).collect();
     let mut votes = compare(view, source, revision, hash).await;
     if voters.len() == 1 {
         votes.same.push(node.clone());
@@ -180,7 +193,11 @@ async fn take_from(
         let later = latest.map(|it| it.current.get()).filter(|it| *it > revision);
         votes = compare(view, source, later.unwrap_or(0), latest).await;
     }
-    let warning = votes.verdict(&node)?;
+    let warning = if voters.is_empty() {
+        Some("the backup is unconfirmed, and lacks the member list: a grpc-proxy hides the members. Pass their own URLs to --endpoints".to_owned())
+    } else {
+        votes.verdict(&node)?
+    };
     let cluster = UnmanagedCluster { id: view.id, version: source.status.version.clone(), voters };
     let manifest = Manifest {
         schema: 1,
@@ -238,7 +255,8 @@ async fn compare(
     own: Option<KvHash>,
 ) -> Votes {
     let mut votes = Votes::default();
-    let Some(own) = own else { return votes };
+    // Behind a grpc-proxy, any member may answer.
+    let Some(own) = own.filter(|_| !view.members.is_empty()) else { return votes };
     let is_comparable = |it: &KvHash| {
         it.compact_revision == own.compact_revision && (revision > 0 || it.current == own.current)
     };

@@ -40,10 +40,14 @@ fn await_status(hosts: &Hosts, holds: impl Fn(&Value) -> bool) -> Result<()> {
 
 /// Drops the packets to a host's peer port that match the nftables expression.
 fn block(hosts: &Hosts, host: u8, packets: &str) -> Result<()> {
+    block_port(hosts, host, 2380, packets)
+}
+
+fn block_port(hosts: &Hosts, host: u8, port: u16, packets: &str) -> Result<()> {
     let chain = "add table inet f; add chain inet f i { type filter hook input priority 0; }";
     hosts.shell(
         host,
-        &format!("/usr/sbin/nft '{chain}; add rule inet f i tcp dport 2380 {packets} drop'"),
+        &format!("/usr/sbin/nft '{chain}; add rule inet f i tcp dport {port} {packets} drop'"),
     )
 }
 
@@ -67,7 +71,10 @@ fn separate_the_followers(server: Kind) -> Result<()> {
     unblock(&hosts, one)?;
     await_status(&hosts, |it| !has(it, "link-down"))?;
     ensure!(can_drain(&hosts, leader)?);
-    Ok(())
+    block_port(&hosts, 16, 2379, "iif eth0")?;
+    await_status(&hosts, |it| has(it, "client-port-blocked"))?;
+    unblock(&hosts, 16)?;
+    await_status(&hosts, |it| !has(it, "client-port-blocked"))
 }
 
 #[test]
@@ -87,6 +94,24 @@ fn soak_packet_loss_is_reported_until_it_ends() -> Result<()> {
     await_status(&hosts, |it| has(it, "link-unstable"))?;
     unblock(&hosts, 17)?;
     await_status(&hosts, |it| !has(it, "link-unstable"))
+}
+
+#[test]
+fn soak_a_host_that_drops_large_packets_does_not_speak_for_the_cluster() -> Result<()> {
+    let hosts = cluster(Kind::Ours, "")?;
+    let chain = "add table inet f; add chain inet f i { type filter hook input priority 0; }";
+    let rule =
+        format!("ip saddr {{ {}, {} }} meta length gt 1300 drop", hosts.host(16), hosts.host(17));
+    hosts.shell(15, &format!("/usr/sbin/nft '{chain}; add rule inet f i {rule}'"))?;
+    wait::until_blocking(SOON, "the majority reports", || {
+        let status: Value = serde_json::from_str(&hosts.run(&["status", "--output", "json"])?.out)?;
+        ensure!(
+            status["agent"]["host"] != hosts.host(15)
+                && status["quorum"]["healthy"].as_u64() >= Some(2),
+            "{status:#}"
+        );
+        Ok(())
+    })
 }
 
 fn await_restart(hosts: &Hosts, pid: i32) -> Result<()> {

@@ -30,6 +30,8 @@ pub(super) fn status_within(
             // A status that has arrived must not be lost to the time limit.
             if started.elapsed() + connect::CROSS_CHECK_MAX * 2 < limit {
                 connect::cross_check(&mut report, &file, &agent_options).await;
+                let left = limit.saturating_sub(started.elapsed() + Duration::from_secs(1));
+                connect::prefer_majority(&mut report, &file, &agent_options, left).await;
             }
             Ok::<_, Failure>(report)
         });

@@ -52,12 +52,14 @@ pub(super) fn text(status: &UnmanagedStatus, has_colour: bool) -> String {
 
 pub(super) fn check(
     options: &EndpointOptions,
+    metrics_urls: &[String],
     limit: Duration,
     now: SystemTime,
 ) -> Result<PluginOutput, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let status = runtime.block_on(async {
-        tokio::time::timeout(limit, Box::pin(health::status(options, now))).await
+        tokio::time::timeout(limit, Box::pin(health::status(options, metrics_urls, limit, now)))
+            .await
     });
     runtime.shutdown_background();
     let status = status.map_err(|_elapsed| {
@@ -67,14 +69,15 @@ pub(super) fn check(
     let state = match status.problems.first() {
         Some(worst) if worst.severity == Severity::Critical => State::Critical,
         Some(_) => State::Warning,
-        None if status.unknown_voters > 0 => State::Unknown,
+        None if status.is_incomplete() => State::Unknown,
         None => State::Ok,
     };
     let mut parts = vec![status.summary()];
     parts.extend(status.problems.iter().map(|it| it.text.clone()));
     parts.extend(status.not_checked.iter().map(|it| it.text.clone()));
+    parts.extend(status.not_checked.first().and_then(|it| it.remedy.clone()));
     let mut output = PluginOutput::new(state, &parts.join("; "));
-    if status.unknown_voters == 0 {
+    if status.unknown_voters == 0 && status.voters > 0 {
         output.line +=
             &format!(" | healthy_voters={};;;0;{}", status.healthy_voters, status.voters);
     }
