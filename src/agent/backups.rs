@@ -14,7 +14,9 @@ mod dirs;
 pub(crate) mod error;
 mod inspect;
 pub(crate) mod kit;
+mod metered;
 pub(crate) mod notes;
+mod pace;
 mod remote;
 mod repair;
 pub(crate) mod replaced;
@@ -30,6 +32,7 @@ mod upload;
 pub(crate) mod upload_reports;
 pub(crate) mod v2_keys;
 mod verify;
+mod zones;
 
 use std::{
     sync::Arc,
@@ -37,7 +40,7 @@ use std::{
 };
 
 use backup::{Backup, BackupId, Keyring, RetentionVerdict, Verified};
-use control::{BackupEntry, BackupRecord, ControlError, Entry};
+use control::{BackupEntry, BackupRecord, ControlError, Entry, TakenBackup};
 use host::problem::ProblemCode;
 use spec::{BackupSpec, Retention};
 use tokio::time::{Instant, timeout};
@@ -190,11 +193,24 @@ impl Schedule {
         Ok(taken)
     }
 
-    /// Verifies the latest backup if that is still to be done. Returns whether it tried.
+    /// Verifies the latest backup if that is still to be done. Returns whether `record` may be outdated.
     async fn verify_latest(&mut self, dirs: &BackupDirs, record: &BackupRecord) -> bool {
-        let Some(id) = self.next_unverified(record).filter(|_| dirs.spec.verify) else {
+        let Some((taken, at_ms)) = self.next_unverified(record).filter(|_| dirs.spec.verify) else {
             return false;
         };
+        // A request verifies the backup that it has taken, on this host or another.
+        let (cluster, id) = (&dirs.cluster, &taken.id);
+        if cluster.host.name().is_some_and(|own| own != taken.host)
+            && cluster.now_ms().abs_diff(*at_ms) < base::millis(FIRST_MAX)
+            && copy::is_busy(cluster, &taken.host).await == Some(true)
+        {
+            return false;
+        }
+        drop(cluster.backups.lock.lock().await);
+        if cluster.control.state().backup.as_ref() != Some(record) {
+            return true;
+        }
+        self.verified = Some((id.clone(), Instant::now()));
         match id.parse() {
             Ok(id) => verify_and_log(&dirs.cluster, id).await,
             Err(error) => tracing::warn!("backups: {error}"),
@@ -265,15 +281,14 @@ impl Schedule {
 
     /// The last backup, if it is not verified yet. A failed verification is retried after
     /// `RETRY_MAX`.
-    fn next_unverified(&mut self, record: &BackupRecord) -> Option<String> {
+    fn next_unverified<'a>(&self, record: &'a BackupRecord) -> Option<&'a (TakenBackup, u64)> {
         let (taken, _) = record.taken.as_ref()?;
         let is_verified = record.verified.as_ref().is_some_and(|(id, _)| *id == taken.id);
         let is_tried = |(id, at): &(String, Instant)| *id == taken.id && at.elapsed() < RETRY_MAX;
         if is_verified || self.verified.as_ref().is_some_and(is_tried) {
             return None;
         }
-        self.verified = Some((taken.id.clone(), Instant::now()));
-        Some(taken.id.clone())
+        record.taken.as_ref()
     }
 }
 
@@ -404,7 +419,7 @@ pub(crate) async fn create(
                 progress.note(text).await;
                 let id = last.id.parse()?;
                 text = verify::verify(&cluster, id, Copies::Local, &progress).await?;
-                if let Some(conflict) = conflicts::before_backup(&cluster, id).await {
+                if let Some(conflict) = conflicts::before_backup(&cluster, id, &progress).await {
                     progress.note(format!("warning: {conflict}")).await;
                 }
             }
@@ -472,8 +487,6 @@ async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupErr
 
 #[cfg(test)]
 mod tests {
-    use control::TakenBackup;
-
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);

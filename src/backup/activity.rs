@@ -99,10 +99,12 @@ impl Catalog {
                 after = last;
                 continue;
             }
-            let read = self.read_next(epoch, Position { revision: after, puts: 0 }, |store, id| {
-                let revisions = summarise(store, id, Window { after, until, ..window }, observe)?;
-                Ok(Some((revisions, id.end.revision.min(until))))
-            });
+            let read =
+                self.read_next(epoch, Position { revision: after, puts: 0 }, until, |store, id| {
+                    let revisions =
+                        summarise(store, id, Window { after, until, ..window }, observe)?;
+                    Ok(Some((revisions, id.end.revision.min(until))))
+                });
             if let Ok((revisions, end)) = read {
                 revisions.into_iter().map(Activity::Revision).for_each(&mut *visit);
                 after = end;

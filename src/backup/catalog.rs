@@ -8,6 +8,7 @@
 
 mod agreement;
 mod check;
+mod digest;
 mod reading;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use std::{
     fmt,
     ops::RangeBounds,
     path::PathBuf,
+    sync::Arc,
 };
 
 use base::VerificationLevel;
@@ -27,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     agreement::Conflict,
+    digest::{DIGEST_VERSION, Digest, RevisionRange},
     timeline::{Certainty, ClockReading, Moment, TimeError},
 };
 pub(crate) use self::{
@@ -39,7 +42,9 @@ use crate::{
     id::BackupId,
     inventory::{FileId, ListedLocation},
     manifest::Manifest,
-    store::Backup,
+    meter::Meter,
+    scratch::Scratch,
+    store::{Backup, Cache, RemoteFiles, Store},
 };
 
 /// The backups and deltas of one cluster.
@@ -47,6 +52,11 @@ use crate::{
 pub struct Catalog {
     /// In order of preference.
     sources: Vec<ListedLocation>,
+    /// The sources' stores, with this catalog's downloads and meter.
+    stores: Vec<Store>,
+    meter: Meter,
+    /// Whether object stores are read only for files that no directory can supply.
+    spares_object_stores: bool,
     findings: Mutex<Findings>,
 }
 
@@ -68,6 +78,8 @@ struct Findings {
     faults: Vec<Fault>,
     /// The revision that the latest read of a delta continued from.
     replayed: Option<i64>,
+    /// The revisions that the current pass over the deltas has yet to read.
+    remaining: Option<RevisionRange>,
 }
 
 /// A copy of a file that could not be used.
@@ -112,7 +124,52 @@ impl Catalog {
         for (index, source) in sources.iter().enumerate() {
             findings.set_deltas(index, &source.inventory.deltas);
         }
-        Self { sources, findings: Mutex::new(findings) }
+        let stores = sources.iter().map(|it| it.store.clone().with_downloads(None)).collect();
+        let (meter, findings) = (Meter::default(), Mutex::new(findings));
+        Self { sources, stores, meter: meter.clone(), spares_object_stores: false, findings }
+            .with_meter(&meter)
+    }
+
+    /// Keeps up to `bytes_max` of downloaded files, so that further passes do not download them again.
+    #[must_use]
+    pub fn keeping_downloads(self, scratch: &Scratch, bytes_max: u64) -> Self {
+        let cache = scratch.file().ok().map(|file| Arc::new(Cache::new(file, bytes_max)));
+        let stores = self.stores.into_iter().map(|it| it.with_downloads(cache.clone())).collect();
+        Self { stores, ..self }
+    }
+
+    /// Leaves object stores out of comparisons, because their deltas would have to be downloaded.
+    /// Only for commands that restore nothing.
+    pub const fn spare_object_stores(&mut self) {
+        self.spares_object_stores = true;
+    }
+
+    #[must_use]
+    pub fn with_meter(self, meter: &Meter) -> Self {
+        let stores = self.stores.into_iter().map(|it| it.with_meter(meter)).collect();
+        Self { stores, meter: meter.clone(), ..self }
+    }
+
+    /// The progress of the current read.
+    #[must_use]
+    pub const fn meter(&self) -> &Meter {
+        &self.meter
+    }
+
+    fn is_spared(&self, index: usize) -> bool {
+        let store = &self.stores[index];
+        let is_object_store =
+            store.agent().map_or_else(|| !store.is_local(), RemoteFiles::is_object_store);
+        self.spares_object_stores && is_object_store
+    }
+
+    /// The usable deltas of one source that overlap a range, with their sizes.
+    fn deltas_of(&self, index: usize, range: RevisionRange) -> Vec<(DeltaId, u64)> {
+        let findings = self.findings.lock();
+        let usable = findings.deltas[index].iter().filter(|(id, bytes)| {
+            range.overlaps(id) && **bytes > 0 && findings.is_usable(index, FileId::Delta(**id))
+        });
+        usable.map(|(id, bytes)| (*id, *bytes)).collect()
     }
 
     /// The revision that a pass over the deltas has reached, for progress reports.

@@ -1,6 +1,7 @@
 //! Builds the snapshot of a later revision from a backup and its deltas. The result has the format
 //! of `etcdctl snapshot save` and the same rows as the cluster had.
 
+mod compare;
 mod revocations;
 mod superseded;
 
@@ -17,6 +18,7 @@ use disk::{Disk, Open};
 use prost::Message;
 use wire::{leasepb::Lease, mvccpb::KeyValue};
 
+pub use self::compare::has_keys_of;
 use self::{
     revocations::Revocations,
     superseded::{Origin, RowKeys, Superseded},
@@ -54,7 +56,13 @@ impl Store {
     ) -> io::Result<()> {
         let backup = Backup::unverified(manifest.clone());
         let source = ListedLocation::with_backups(self.clone(), vec![backup])?;
-        Catalog::new(vec![source]).unpack_at(&*self.disk, manifest, revision, history, to)
+        Catalog::new(vec![source]).with_meter(&self.meter).unpack_at(
+            &*self.disk,
+            manifest,
+            revision,
+            history,
+            to,
+        )
     }
 }
 
@@ -213,8 +221,9 @@ impl Catalog {
         mut visit: impl FnMut(&PackedDelta, i64) -> io::Result<()>,
     ) -> io::Result<()> {
         while position.revision < until {
-            let delta = self
-                .read_next(epoch, position, |store, id| store.load_delta(id)?.following(position));
+            let delta = self.read_next(epoch, position, until, |store, id| {
+                store.load_delta(id)?.following(position)
+            });
             let reached = position.revision;
             let delta =
                 delta.map_err(|cause| io::Error::new(cause.kind(), ChainEnd { reached, cause }))?;

@@ -98,8 +98,15 @@ impl DeltaStream {
     /// Opens the decrypted content of the file named `id`.
     pub(crate) fn new(id: DeltaId, packed: Box<dyn Read>) -> io::Result<Self> {
         let source = Box::new(zstd::stream::read::Decoder::new(packed)?);
-        let body = Body { source, buffer: Vec::new(), start: 0, offset: 0, hash: Sha256::new() };
+        let body =
+            Body { source, buffer: Vec::new(), start: 0, offset: 0, hash: Some(Sha256::new()) };
         Ok(Self { id, body, previous: 0, last_revision: id.after, part: None, leases: Vec::new() })
+    }
+
+    /// Skips the checksum, for content in memory that has already passed it.
+    pub(crate) fn already_verified(mut self) -> Self {
+        self.body.hash = None;
+        self
     }
 
     /// Reads and verifies the whole delta.
@@ -200,7 +207,8 @@ impl DeltaStream {
     }
 
     fn verify(&self) -> io::Result<()> {
-        if self.body.hash.digest() != self.body.buffer[self.body.start..] {
+        let stored = &self.body.buffer[self.body.start..];
+        if self.body.hash.as_ref().is_some_and(|hash| hash.digest() != stored) {
             return Err(damaged("its checksum does not match"));
         }
         if self.last_revision != self.id.end.revision {
@@ -229,7 +237,7 @@ struct Body {
     /// Bytes consumed so far.
     offset: u64,
     /// Covers the body up to the end of the buffered data.
-    hash: Sha256,
+    hash: Option<Sha256>,
 }
 
 impl Body {
@@ -276,7 +284,9 @@ impl BufRead for Body {
             self.buffer.drain(..self.start);
             self.start = 0;
             (&mut self.source).take(CHUNK_BYTES).read_to_end(&mut self.buffer)?;
-            self.hash.update(&self.buffer[..self.buffer.len().saturating_sub(DIGEST_BYTES)]);
+            if let Some(hash) = &mut self.hash {
+                hash.update(&self.buffer[..self.buffer.len().saturating_sub(DIGEST_BYTES)]);
+            }
         }
         Ok(self.available())
     }

@@ -8,8 +8,8 @@
 //! [`Refill`] repairs a directory from other copies, and [`Uploader`] copies files to an object
 //! store.
 //!
-//! The crate starts no tasks and has no channels or clock. All I/O blocks, so async callers use a
-//! blocking thread. Most operations return [`std::io::Error`]: `InvalidData` means that a file is
+//! The crate starts no tasks and reads a clock only in the [`Meter`]. All I/O blocks, so async callers
+//! use a blocking thread. Most operations return [`std::io::Error`]: `InvalidData` means that a file is
 //! damaged, `InvalidInput` that its key is missing. `agent::backups` schedules the work.
 
 mod activity;
@@ -35,6 +35,7 @@ mod leases;
 mod live_keys;
 mod log_tail;
 mod manifest;
+mod meter;
 mod packed_delta;
 mod packing;
 mod polled;
@@ -54,10 +55,11 @@ pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
 pub use backlog::{Backlog, BacklogError, PendingDelta, RevisionTooLarge, leases_of};
 pub use bolt::Packing;
 pub use catalog::{
-    Catalog, Certainty, ClockReading, Conflict, Fault, Moment, Route, StateRange, TimeError,
+    Catalog, Certainty, ClockReading, Conflict, DIGEST_VERSION, Digest, Fault, Moment,
+    RevisionRange, Route, StateRange, TimeError,
 };
 pub use chain::runs;
-pub use compose::{Base, History};
+pub use compose::{Base, History, has_keys_of};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
 pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};
@@ -73,6 +75,7 @@ pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl, set_unknown_ttls};
 pub use live_keys::{KeyDigest, LiveKeys};
 pub use log_tail::{Chain, LogTail};
 pub use manifest::{Content, KeysHash, Manifest, UnmanagedCluster, Verified};
+pub use meter::Meter;
 pub use packed_delta::PackedDelta;
 pub use polled::PolledDirectory;
 pub use repair::{Refill, Refilled, Replaced};

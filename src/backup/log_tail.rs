@@ -129,7 +129,7 @@ impl Catalog {
         let until = self.agreed_restorable_to(epoch, revision, until);
         let anchor = tail.position(revision);
         let (from, mut is_foreign) = (anchor.unwrap_or(Position { revision, puts: 0 }), false);
-        let first = self.read_next(epoch, from, |store, id| {
+        let first = self.read_next(epoch, from, until, |store, id| {
             let delta = store.load_delta(id)?;
             if anchor.is_some() && delta.position_at(revision)? != from {
                 is_foreign = true;
@@ -163,7 +163,7 @@ impl Catalog {
     fn follow(&self, epoch: u64, mut from: Position, tail: &LogTail, until: i64) -> Chain {
         let mut contradicted = None;
         while from.revision < until {
-            let next = self.read_next(epoch, from, |store, id| {
+            let next = self.read_next(epoch, from, until, |store, id| {
                 let delta = store.load_delta(id)?.following(from)?;
                 delta.map(|delta| tail.compare(&delta, until)).transpose()
             });

@@ -126,6 +126,7 @@ impl PackedDelta {
 
     pub(crate) fn stream(&self) -> io::Result<DeltaStream> {
         DeltaStream::new(self.id, Box::new(Cursor::new(self.content.clone())))
+            .map(DeltaStream::already_verified)
     }
 
     /// The position at a revision, or the delta's start if that is later.

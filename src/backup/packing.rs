@@ -21,14 +21,14 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Compresses and encrypts `from` into `to`. Returns the size and checksum of the result.
 pub(crate) fn pack(
-    from: Box<dyn DiskFile>,
+    from: impl Read,
     to: Box<dyn DiskFile>,
     keyring: &Keyring,
 ) -> io::Result<Content> {
     let compress = |to: &mut dyn Write| {
         let mut encoder = zstd::stream::write::Encoder::new(to, LEVEL)?;
         encoder.include_checksum(true)?;
-        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, Sequential::new(from)), &mut encoder)?;
+        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, from), &mut encoder)?;
         encoder.finish().map(drop)
     };
     to.set_len(0)?;

@@ -345,8 +345,9 @@ impl Refill<'_> {
             }
             // Whether a delta continues this history is checked whenever a chain is read.
             let from = Position { revision: after, puts: 0 };
-            let read =
-                self.catalog.read_next(epoch, from, |store, id| store.load_delta(id).map(Some));
+            let read = self
+                .catalog
+                .read_next(epoch, from, until, |store, id| store.load_delta(id).map(Some));
             let Ok(Some(delta)) = read.and_then(|it| it.between(after, until)) else {
                 after = self.catalog.next_delta_start(epoch, after).unwrap_or(run.end.revision);
                 continue;

@@ -152,7 +152,7 @@ impl Catalog {
             return Err(ReplayError::Delta { reached, source: conflict.into() });
         }
         while position.revision < until {
-            let next = self.read_next(manifest.id.epoch, position, |store, id| {
+            let next = self.read_next(manifest.id.epoch, position, until, |store, id| {
                 store.replay_delta(id, position, until, visit)
             });
             let reached = position.revision;

@@ -16,6 +16,10 @@ impl Sha256 {
         self.0.update(bytes);
     }
 
+    pub(crate) fn finish(self) -> [u8; 32] {
+        self.0.finish().as_ref().try_into().expect("a SHA-256 has 32 bytes")
+    }
+
     /// The hash of the bytes so far.
     pub(crate) fn digest(&self) -> Vec<u8> {
         self.0.clone().finish().as_ref().to_vec()

@@ -7,6 +7,7 @@
 mod deltas;
 mod discover;
 mod documents;
+mod downloads;
 mod files;
 mod names;
 mod remote;
@@ -18,6 +19,7 @@ mod tests;
 pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
 pub use discover::{all_stores_in, stores_at, stores_below, stores_in};
 pub use documents::Backup;
+pub(crate) use downloads::Cache;
 pub(crate) use files::{NOT_READ_BACK, if_found};
 pub use names::cluster_of;
 pub(crate) use names::{id_of, ids, was_tried};
@@ -36,7 +38,7 @@ use disk::Disk;
 use parking_lot::Mutex;
 
 use self::names::dir_name;
-use crate::{delta::DeltaId, free_space::WatchedDisk, keyring::Keyring};
+use crate::{delta::DeltaId, free_space::WatchedDisk, keyring::Keyring, meter::Meter};
 
 /// One cluster's backups in one location. Backups are written to directories, and an
 /// [`crate::Uploader`] copies them to object stores.
@@ -47,6 +49,9 @@ pub struct Store {
     bucket: Option<Bucket>,
     /// Set if the files are read through an agent.
     remote: Option<Arc<dyn RemoteFiles>>,
+    /// Set while a catalog reads from an agent or an object store.
+    downloads: Option<Arc<downloads::Downloads>>,
+    pub(crate) meter: Meter,
     keyring: Keyring,
     /// Deltas that compress to a small file but were found too large to merge.
     unmergeable: Arc<Mutex<BTreeSet<DeltaId>>>,
@@ -86,7 +91,8 @@ impl Store {
 
     fn in_dir(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         let (keyring, unmergeable) = (Keyring::default(), Arc::default());
-        Self { disk, dir, bucket: None, remote: None, keyring, unmergeable }
+        let meter = Meter::default();
+        Self { disk, dir, bucket: None, remote: None, downloads: None, meter, keyring, unmergeable }
     }
 
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {
@@ -98,6 +104,16 @@ impl Store {
     #[must_use]
     pub fn watched(&self) -> Self {
         Self { disk: Arc::new(WatchedDisk::new(self.disk.clone(), DISK_RESERVE)), ..self.clone() }
+    }
+
+    /// Reports the progress of long reads and writes to `meter`.
+    #[must_use]
+    pub fn with_meter(self, meter: &Meter) -> Self {
+        Self { meter: meter.clone(), ..self }
+    }
+
+    pub(crate) fn agent(&self) -> Option<&dyn RemoteFiles> {
+        self.remote.as_deref()
     }
 
     /// Sets the keys for encryption and decryption.

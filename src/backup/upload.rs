@@ -178,7 +178,7 @@ impl Uploader {
             progress: self
                 .transfer
                 .as_ref()
-                .map(Transfer::progress)
+                .map(|it| it.progress(&self.store.meter))
                 .or_else(|| self.running.clone()),
             warning: self
                 .store
@@ -230,10 +230,10 @@ impl Uploader {
     /// The job to run after a successful step. No other follows until [`Uploader::finish_part`].
     pub fn next_part(&mut self) -> Option<PartJob> {
         let (progress, work) = match self.transfer.take() {
-            Some(it) => (it.progress(), Work::Continue(it.into())),
-            None => {
-                self.next.take().map(|it| (progress(&it.1, 0, "sent"), Work::Begin(it.into())))?
-            }
+            Some(it) => (it.progress(&self.store.meter), Work::Continue(it.into())),
+            None => self.next.take().map(|it| {
+                (progress(&it.1, 0, "sent", &self.store.meter), Work::Begin(it.into()))
+            })?,
         };
         self.running = Some(progress);
         let (directories, to) = (self.directories.clone(), self.store.clone());

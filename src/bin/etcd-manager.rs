@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         cli::set_build_name(name);
     }
     let environment = Environment {
+        meter: Default::default(),
         manager: program(),
         disk: Arc::new(RealDisk),
         clock: Arc::new(SystemClock),

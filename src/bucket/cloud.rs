@@ -335,8 +335,8 @@ fn reason(error: &(dyn Error + 'static)) -> String {
         rest.split(['<', '\n']).next()
     };
     let short = match (element("Code"), element("Message")) {
-        (Some(code), Some(message)) => format!("{code}: {message}"),
-        (Some(code), None) => code.to_owned(),
+        (Some(code), Some(message)) if code != message => format!("{code}: {message}"),
+        (Some(code), _) => code.to_owned(),
         (None, _) if text.starts_with("tunnel error") => {
             format!("the proxy opened no tunnel ({text}); check its password and access rules")
         }

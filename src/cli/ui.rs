@@ -11,13 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use backup::Meter;
 use base::{Clock, SystemClock};
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
 use ops::{
     manual::Manual,
     outcome::{Failure, Outcome, REFUSED},
-    reporter::{Output, Reporter},
+    reporter::{Output, Reporter, polling},
 };
 use serde::Serialize;
 use spec::Diagnostic;
@@ -168,6 +169,39 @@ impl Ui {
     ) -> Result<Outcome, Failure> {
         let interrupted = "interrupted; the agent finishes the current step and starts no other. Run `etcd-manager apply` to resume";
         self.follow_with_message(interrupted, lines, output).await
+    }
+
+    /// Awaits the work of a command that cron may run. Its standard error is only for warnings, so
+    /// progress lines go to standard output, unless that is a JSON document.
+    pub(crate) async fn watch<T>(
+        &mut self,
+        meter: &Meter,
+        output: Output,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let (bar, mut due) = (spinner(), SystemClock.now() + SILENCE_MAX);
+        let show = |detail: &str| {
+            if let Some(bar) = &bar {
+                bar.set_message(detail.to_owned());
+            } else if output == Output::Text && SystemClock.now() >= due {
+                self.line(&format!("  {detail}"));
+                due = SystemClock.now() + SILENCE_MAX;
+            }
+        };
+        let result = polling(meter, show, work).await;
+        bar.iter().for_each(ProgressBar::finish_and_clear);
+        result
+    }
+
+    /// Starts a step that is announced only on a terminal, or once it has taken some time.
+    pub(crate) fn quiet_step(&mut self, text: &str) -> &mut dyn Reporter {
+        self.clear();
+        (self.bar, self.step) = (spinner(), text.to_owned());
+        self.last_update = SystemClock.now();
+        if self.bar.is_none() {
+            self.last_update += SILENCE_MAX - LINE_INTERVAL;
+        }
+        self
     }
 
     /// On a terminal, prints the command that opens the page that the output has cited.

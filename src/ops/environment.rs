@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use backup::WatchedDisk;
+use backup::{Meter, WatchedDisk};
 use base::{Clock, limits::DISK_RESERVE};
 use disk::Disk;
 
@@ -21,6 +21,8 @@ pub struct Environment {
     /// The environment variables that configure object stores.
     pub variables: bucket::Variables,
     pub manual: Manual,
+    /// The progress of the command's current pass over backup data.
+    pub meter: Meter,
 }
 
 impl Environment {

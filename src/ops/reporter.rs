@@ -2,10 +2,14 @@
 
 use std::{
     io,
-    sync::mpsc::{self, RecvTimeoutError},
+    sync::{
+        atomic::{AtomicU64, Ordering},
+        mpsc::{self, RecvTimeoutError},
+    },
     time::Duration,
 };
 
+use backup::Meter;
 use futures::future::LocalBoxFuture;
 use serde::Serialize;
 use tokio::task::JoinHandle;
@@ -15,7 +19,7 @@ use wire::agentpb::{Progress, progress::Outcome as Verdict};
 use crate::outcome::{Failure, Outcome};
 
 /// How often blocking work offers a progress update.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,11 +105,39 @@ impl dyn Reporter + '_ {
         })
     }
 
+    /// Runs blocking `work`, and shows the progress of `meter`. Between its passes, shows the number
+    /// of records that `work` reports.
+    pub fn metered<T>(&mut self, meter: &Meter, work: impl FnOnce(&mut dyn FnMut(u64)) -> T) -> T {
+        let records = AtomicU64::new(0);
+        let detail = || {
+            meter.describe().unwrap_or_else(|| match records.load(Ordering::Relaxed) {
+                0 => "in progress".to_owned(),
+                count => format!("{count} records"),
+            })
+        };
+        self.during(detail, || work(&mut |count| records.store(count, Ordering::Relaxed)))
+    }
+
     /// Prints the fields of a struct as one JSON line.
     pub fn json_line(&mut self, kind: &'static str, fields: impl Serialize) {
         let line =
             serde_json::to_string(&Line { kind, fields, elapsed_ms: base::millis(self.elapsed()) });
         self.line(&line.expect("a struct of strings and numbers is valid JSON"));
+    }
+}
+
+/// Awaits `work`, and keeps passing the progress of `meter` to `show`.
+pub async fn polling<T>(
+    meter: &Meter,
+    mut show: impl FnMut(&str),
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        match tokio::time::timeout(POLL_INTERVAL, &mut work).await {
+            Ok(result) => return result,
+            Err(_) => show(meter.describe().as_deref().unwrap_or("in progress")),
+        }
     }
 }
 

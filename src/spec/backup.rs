@@ -35,6 +35,8 @@ pub struct BackupSpec {
     pub scratch: Option<PathBuf>,
     /// The limit on snapshot transfers, in bytes per second.
     pub rate: Option<u64>,
+    /// The limit on each copy between hosts, in bytes per second.
+    pub copy_rate: Option<u64>,
     /// The interval between deltas. `None` disables them.
     pub deltas: Option<Duration>,
     pub keep: Retention,

@@ -359,6 +359,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Directory for uncompressed snapshots and test restores. Preferably not on the disk that holds etcd's data."),
     key(Table::Backup, "max-bytes-per-second", BACKUP_RATE, "no limit",
         "Rate limit for reading a snapshot from a member, and for the upload to each object store."),
+    key(Table::Backup, "max-copy-bytes-per-second", BACKUP_RATE, "no limit",
+        "Rate limit for each host that copies backups or deltas from another host. Restores and recoveries are not limited. See docs/guides/setup/zones.md."),
     key(Table::Backup, "keep-last", BACKUPS_LAST, "`3`",
         "Number of latest backups to keep, regardless of the other rules. The latest verified backup is also always kept."),
     key(Table::Backup, "keep-hourly", BACKUPS, "`24`",

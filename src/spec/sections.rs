@@ -162,6 +162,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (18, raw.section(Table::Supervise).given("restart-hung-after").is_some()),
         (19, raw.section(Table::Backup).given("fit-disk").is_some()),
         (19, raw.section(Table::Backup).given("max-local-bytes").is_some()),
+        (19, raw.section(Table::Backup).given("max-copy-bytes-per-second").is_some()),
         (13, raw.has_units() || metrics::has_only_a_port(raw.section(Table::Agent))),
     ];
     added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)

@@ -244,6 +244,7 @@ fn a_table_needs_the_build_that_knows_it_even_if_it_is_empty() {
         ("[recovery]", 7),
         ("[supervise]\nrestart-hung-after = '1m'", 18),
         ("[backup]\nto = '/b'\nfit-disk = true", 19),
+        ("[backup]\nto = '/b'\nmax-copy-bytes-per-second = '1MiB'", 19),
         ("[backup]\nto = '/b'\nmax-local-bytes = '1GiB'", 19),
         ("[space]\ncompact-percent = 60", 18),
         ("[space]\n# auto = true", 10),

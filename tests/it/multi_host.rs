@@ -9,6 +9,7 @@ mod allowed;
 mod applications;
 mod archives;
 mod audit;
+mod backup_traffic;
 mod backups;
 mod bad_settings;
 mod blackout;

@@ -370,11 +370,7 @@ impl Agent for Service {
         let may_delegate = Origin::of(&request) == Origin::Operator;
         let cluster = &self.router.cluster;
         let requester = requester::of(cluster, &request);
-        let kind = if request.get_ref().pin {
-            backups::BackupKind::Pinned
-        } else {
-            backups::BackupKind::Manual
-        };
+        let kind = backups::BackupKind::requested(request.get_ref().pin);
         let progress = backups::create(cluster.clone(), kind, may_delegate).await?;
         // A delegated backup was recorded by the agent that received the request.
         if may_delegate {
@@ -426,6 +422,13 @@ impl Agent for Service {
         request: Request<ReadBackupFileRequest>,
     ) -> Result<Response<ReadBackupFileResponse>, Status> {
         backups::catalog::read(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn describe_deltas(
+        &self,
+        request: Request<wire::agentpb::DescribeDeltasRequest>,
+    ) -> Result<Response<wire::agentpb::DescribeDeltasResponse>, Status> {
+        backups::catalog::describe_deltas(&self.router.cluster, request).await.map(Response::new)
     }
 
     async fn check_backups(

@@ -10,13 +10,14 @@ use futures::future::join_all;
 use tokio::{runtime::Handle, time::timeout};
 use tonic::{Code, Request, Status, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
-    BackupLocation, ListBackupsRequest, ListBackupsResponse, ReadBackupFileRequest,
-    ReadBackupFileResponse, StoreListing, agent_client::AgentClient,
+    BackupLocation, DescribeDeltasRequest, DescribeDeltasResponse, ListBackupsRequest,
+    ListBackupsResponse, ReadBackupFileRequest, ReadBackupFileResponse, StoreListing,
+    agent_client::AgentClient,
 };
 
 pub(crate) use self::local::Detail;
 pub use self::remote::AgentFiles;
-use super::dirs::keyring;
+use super::{dirs::keyring, zones::are_near};
 use crate::{
     cluster::AgentContext,
     group::{
@@ -35,7 +36,7 @@ const SUMMARY: &str = "etcd-manager-summary";
 /// The listings of this cluster's backups.
 #[derive(Debug)]
 pub(crate) struct Gathered {
-    /// This host's directories come first, object stores last.
+    /// This host's directories come first, then those in its zone, and object stores last.
     pub(crate) catalog: Catalog,
     /// One sentence for each host, directory or store that could not be listed.
     pub(crate) problems: Vec<String>,
@@ -69,6 +70,22 @@ pub(crate) async fn gather_from(
     stores: StoreListing,
     detail: Detail,
 ) -> Gathered {
+    gather_paced(cluster, hosts, stores, detail, None).await
+}
+
+/// Like [`gather`], for a refill. Files are read from other hosts at no more than `rate`.
+pub(super) async fn gather_for_copies(cluster: &AgentContext, rate: Option<u64>) -> Catalog {
+    let hosts = other_hosts(cluster);
+    gather_paced(cluster, &hosts, StoreListing::Cached, Detail::Files, rate).await.catalog
+}
+
+async fn gather_paced(
+    cluster: &AgentContext,
+    hosts: &[String],
+    stores: StoreListing,
+    detail: Detail,
+    rate: Option<u64>,
+) -> Gathered {
     let (own, others) = tokio::join!(
         local::list(cluster, stores, detail, None),
         ask(cluster, hosts, stores, detail)
@@ -85,7 +102,7 @@ pub(crate) async fn gather_from(
         let Some(agent) = answer.agent else { continue };
         for location in &answer.listing.locations {
             let disk = cluster.host.settings.disk.clone();
-            match AgentFiles::source(agent.clone(), Handle::current(), disk, location, None) {
+            match AgentFiles::paced(agent.clone(), Handle::current(), disk, location, None, rate) {
                 Ok(source) => sources.push(source),
                 Err(error) => problems.push(format!("{}: {error}", location.location)),
             }
@@ -158,12 +175,28 @@ pub(crate) async fn read(
     Ok(agent.read_backup_file(forwarded(request)).await?.into_inner())
 }
 
-/// The other hosts of the cluster.
+/// Answers `DescribeDeltas`, for this host or by asking another.
+pub(crate) async fn describe_deltas(
+    cluster: &AgentContext,
+    request: Request<DescribeDeltasRequest>,
+) -> Result<DescribeDeltasResponse, Status> {
+    let request = request.into_inner();
+    if request.host == cluster.host.name().unwrap_or_default() {
+        return local::describe_deltas(cluster, request).await;
+    }
+    let mut agent = agent_of(cluster, &request.host)?;
+    Ok(agent.describe_deltas(forwarded(request)).await?.into_inner())
+}
+
+/// The other hosts of the cluster, those in this host's zone first.
 pub(super) fn other_hosts(cluster: &AgentContext) -> Vec<String> {
     let own = cluster.host.name().unwrap_or_default();
     let spec = cluster.spec().ok().flatten().filter(|spec| spec.backup.is_some());
-    let hosts = spec.map(|spec| cluster.hosts(&spec)).unwrap_or_default();
-    hosts.into_iter().filter(|host| host != own).collect()
+    let Some(spec) = spec else { return Vec::new() };
+    let mut hosts = cluster.hosts(&spec);
+    hosts.retain(|host| host != own);
+    hosts.sort_by_key(|host| !are_near(&spec, own, host));
+    hosts
 }
 
 /// A client for another host of the cluster.

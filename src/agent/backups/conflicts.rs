@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, Catalog, Conflict, Manifest, Replaced, Scratch, Store};
+use backup::{BackupId, Catalog, Conflict, Manifest, Meter, Replaced, Scratch, Store};
 use host::problem::ProblemCode;
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
@@ -18,13 +18,14 @@ use super::{
     deltas::saved::SUSPECT,
     dirs::BackupDirs,
     error::BackupError,
-    remote,
+    metered, remote,
     repair::{announce, with_refill},
 };
 use crate::{
     admission::Operation,
     background::{BULK_LIMIT, Periodic, Round},
     cluster::AgentContext,
+    progress::ProgressSender,
 };
 
 /// The pause before a comparison or a retry doubles between these limits. The first one gives the
@@ -75,7 +76,7 @@ impl Conflicts {
                 (self.unsettled, self.paused) = (Some(BackupId { revision: 0, ..suspect }), None);
             }
         } else if let Some(after) = self.unsettled {
-            let conflict = find(cluster, move |catalog| {
+            let conflict = find(cluster, Meter::default(), move |catalog| {
                 catalog.first_conflict(after.epoch, after.revision, i64::MAX)
             });
             let conflict = conflict.await;
@@ -95,23 +96,31 @@ impl Conflicts {
 }
 
 /// The first conflict among the deltas of all hosts between a backup and the one before it.
-pub(super) async fn before_backup(cluster: &AgentContext, id: BackupId) -> Option<Conflict> {
+pub(super) async fn before_backup(
+    cluster: &AgentContext,
+    id: BackupId,
+    progress: &ProgressSender,
+) -> Option<Conflict> {
     cluster.backups.deltas.lock().recorded()?;
-    let conflict = find(cluster, move |catalog| {
+    let meter = Meter::default();
+    let conflict = find(cluster, meter.clone(), move |catalog| {
         let backups = catalog.listed_backups().map(|backup| backup.id);
         let before =
             backups.filter(|it| it.epoch == id.epoch && it.revision < id.revision).max()?;
         catalog.first_conflict(id.epoch, before.revision, id.revision)
     });
+    let conflict =
+        metered::step(progress, "checking the copies of the deltas".to_owned(), &meter, conflict);
     // A conflict suggests a corrupt member, and the next regular comparison may be hours away.
     conflict.await.inspect(|_| cluster.comparison.is_requested.store(true, Ordering::Relaxed))
 }
 
 async fn find(
     cluster: &AgentContext,
+    meter: Meter,
     search: impl FnOnce(&Catalog) -> Option<Conflict> + Send + 'static,
 ) -> Option<Conflict> {
-    let catalog = catalog::gather(cluster, StoreListing::Cached).await.catalog;
+    let catalog = catalog::gather(cluster, StoreListing::Cached).await.catalog.with_meter(&meter);
     remote::blocking(move || Ok(search(&catalog))).await.ok().flatten()
 }
 

@@ -1,23 +1,29 @@
-//! Copies the latest backup from the host that took it to another host's directories.
+//! Copies the latest backup to this host's directories, from the host that took it or a nearer one.
 
 use std::{io, sync::Arc, time::Duration};
 
 use backup::{BackupId, Manifest, Store, WatchedDisk};
 use control::{BackupRecord, TakenBackup};
 use futures::{StreamExt as _, stream::BoxStream};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Status, Streaming};
 use wire::agentpb::{BackupChunk, BackupRequest};
 
 use super::{
+    POLL_INTERVAL, Schedule,
     dirs::BackupDirs,
     error::{BackupError, Failure, Refusal, Transient},
+    pace::Pace,
+    zones,
 };
-use crate::{cluster::AgentContext, group::connection::Target};
+use crate::{background::Periodic as _, cluster::AgentContext, group::connection::Target, hosts};
 
 /// The timeout for the first message of a transfer.
 const FIRST_MAX: Duration = Duration::from_secs(30);
+/// The longest waits for a relay to start its copy, and to finish it without a rate limit.
+const RELAY_START_MAX: Duration = Duration::from_secs(10);
+const RELAY_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The result of fetching a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +64,7 @@ pub(super) async fn fetch_last(
     Err(Failure::NotCopied { id, directories: faults }.into())
 }
 
+/// Copies from this zone's relay if that works, so that a backup enters each zone once.
 async fn fetch(
     dirs: &BackupDirs,
     taken: &TakenBackup,
@@ -65,21 +72,81 @@ async fn fetch(
     store: &Store,
 ) -> Result<Fetched, BackupError> {
     let cluster = &dirs.cluster;
+    let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
+    let paced = Duration::from_secs(dirs.spec.copy_rate.map_or(0, |rate| taken.bytes / rate));
+    if !paced.is_zero() {
+        // The relay's copy, this host's, and another if that fails.
+        cluster.tasks.extend(Schedule::NAME, Schedule::LIMIT + 3 * paced);
+    }
+    if let Some(relay) = zones::relay(&spec, &dirs.host, &taken.host) {
+        let copied = async {
+            let chunks = open_relayed(cluster, relay, id, RELAY_MAX + paced).await?;
+            receive(dirs, relay, chunks, id, store).await
+        };
+        match Box::pin(copied).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(error) => tracing::info!("cannot copy backup {id} from {relay}: {error}"),
+        }
+    }
+    let chunks = open(cluster, &taken.host, id).await?;
+    receive(dirs, &taken.host, chunks, id, store).await
+}
+
+/// Waits for the relay's own copy, as long as the relay answers and works on a backup.
+async fn open_relayed(
+    cluster: &AgentContext,
+    relay: &str,
+    id: BackupId,
+    limit: Duration,
+) -> Result<Streaming<BackupChunk>, BackupError> {
+    let started = Instant::now();
+    loop {
+        let is_busy = is_busy(cluster, relay).await;
+        let is_busy = is_busy.ok_or_else(|| Transient::PeerTimeout(relay.to_owned()))?;
+        let opened = open(cluster, relay, id).await;
+        if opened.is_ok() || started.elapsed() > if is_busy { limit } else { RELAY_START_MAX } {
+            return opened;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether a host is taking, verifying or copying a backup; `None` if it does not answer.
+pub(super) async fn is_busy(cluster: &AgentContext, host: &str) -> Option<bool> {
+    let spec = cluster.spec().ok()??;
+    let answers = Box::pin(hosts::ask_all_hosts(cluster, &spec, None)).await;
+    Some(answers.iter().find(|it| it.host == host)?.facts.as_ref().ok()?.takes_backup)
+}
+
+async fn open(
+    cluster: &AgentContext,
+    host: &str,
+    id: BackupId,
+) -> Result<Streaming<BackupChunk>, BackupError> {
     let group = cluster.group.as_ref().ok_or(Refusal::NoGroup)?;
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
-    let address = cluster.host.address_of(&taken.host, spec.as_deref());
-    let address = address.ok_or_else(|| Transient::UnknownAddress(taken.host.clone()))?;
+    let address = cluster.host.address_of(host, spec.as_deref());
+    let address = address.ok_or_else(|| Transient::UnknownAddress(host.to_owned()))?;
     let number = cluster.control.membership().map_or(0, |(_, group)| group);
-    let request = BackupRequest { group: number, id: taken.id.clone() };
-    let target = Target { host: &taken.host, address: &address };
-    let mut chunks = group.peers.backup(target, request).await.map_err(BackupError::peer)?;
+    let request = BackupRequest { group: number, id: id.to_string() };
+    group.peers.backup(Target { host, address: &address }, request).await.map_err(BackupError::peer)
+}
+
+async fn receive(
+    dirs: &BackupDirs,
+    from: &str,
+    mut chunks: Streaming<BackupChunk>,
+    id: BackupId,
+    store: &Store,
+) -> Result<Fetched, BackupError> {
+    let cluster = &dirs.cluster;
     let first = timeout(FIRST_MAX, chunks.message()).await;
-    let first = first.map_err(|_elapsed| Transient::PeerTimeout(taken.host.clone()))?;
+    let first = first.map_err(|_elapsed| Transient::PeerTimeout(from.to_owned()))?;
     let first = first.map_err(|status| BackupError::peer(status.message()))?;
     let manifest: Manifest = serde_json::from_str(&first.unwrap_or_default().manifest)
         .map_err(Failure::InvalidManifest)?;
     if manifest.id != id {
-        return Err(Failure::WrongBackup { host: taken.host.clone(), id: manifest.id }.into());
+        return Err(Failure::WrongBackup { host: from.to_owned(), id: manifest.id }.into());
     }
     if !store.accepts_copy(&manifest) {
         return Ok(Fetched::SkippedPlain);
@@ -110,7 +177,7 @@ async fn fetch(
     });
     finish.await?;
     dirs.remember(store).await;
-    tracing::info!("copied backup {id} from {}", taken.host);
+    tracing::info!("copied backup {id} from {from}");
     Ok(Fetched::Copied)
 }
 
@@ -132,9 +199,14 @@ pub(crate) async fn chunks(
         });
         let Ok(Some((manifest, file))) = open.await else { continue };
         let first = BackupChunk { manifest, ..BackupChunk::default() };
-        let chunks = ReceiverStream::new(host::read_chunks(file)).map(|chunk| match chunk {
-            Ok(content) => Ok(BackupChunk { content, ..BackupChunk::default() }),
-            Err(error) => Err(Status::internal(error.to_string())),
+        let pace = Arc::new(Pace::new(dirs.spec.copy_rate));
+        let chunks = ReceiverStream::new(host::read_chunks(file)).then(move |chunk| {
+            let pace = pace.clone();
+            async move {
+                let content = chunk.map_err(|error| Status::internal(error.to_string()))?;
+                pace.admit(content.len()).await;
+                Ok(BackupChunk { content, ..BackupChunk::default() })
+            }
         });
         return Ok(futures::stream::once(async { Ok(first) }).chain(chunks).boxed());
     }

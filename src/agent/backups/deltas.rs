@@ -195,6 +195,7 @@ async fn prepare(dirs: &BackupDirs) -> Result<Option<u64>, BackupError> {
     let coverage = coverage.filter(|it| it.backup.id.epoch >= dirs.epoch);
     // Without this second reading, a first backup that has just arrived would look unusable.
     let is_unusable = epoch.is_none() && directories::ends(dirs).await?.is_empty();
+    let missing = missing_base(dirs);
     let mut state = dirs.cluster.backups.deltas.lock();
     state.lacks_backup = epoch.is_none() && coverage.is_none();
     match coverage {
@@ -215,7 +216,21 @@ async fn prepare(dirs: &BackupDirs) -> Result<Option<u64>, BackupError> {
     }
     if state.lacks_backup {
         state.until_ms = None;
-        state.fail("this host has no backup yet to use as the base for deltas".to_owned());
+        state.fail(missing);
     }
     Ok(epoch)
+}
+
+/// Why a host without a backup of this epoch does not record.
+fn missing_base(dirs: &BackupDirs) -> String {
+    let taken = dirs.cluster.control.state().backup.clone().and_then(|record| record.taken);
+    let is_current = |id: &str| id.parse::<BackupId>().is_ok_and(|id| id.epoch >= dirs.epoch);
+    match taken {
+        Some((it, _))
+            if is_current(&it.id) && dirs.cluster.host.name().is_some_and(|own| own != it.host) =>
+        {
+            format!("backup {}, the base for deltas, is still being copied to this host", it.id)
+        }
+        _ => "this host has no backup yet to use as the base for deltas".to_owned(),
+    }
 }

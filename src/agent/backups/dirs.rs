@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Keyring, Manifest, Store};
+use backup::{Keyring, Manifest, Meter, Store};
 use disk::Disk;
 use futures::future::join_all;
 use spec::BackupSpec;
@@ -27,7 +27,7 @@ const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for an operation in a directory, plus one second for every `BYTES_A_SECOND`
 /// transferred.
 const WORK_MAX: Duration = Duration::from_secs(2 * 60);
-const BYTES_A_SECOND: u64 = 1 << 20;
+pub(super) const BYTES_A_SECOND: u64 = 1 << 20;
 /// The most concurrent operations per directory, which limits the threads that a hanging one can
 /// occupy.
 const AT_ONCE: usize = 3;
@@ -55,6 +55,8 @@ pub(super) struct BackupDirs {
     pub(super) epoch: u64,
     /// The stores in the usable directories.
     pub(super) stores: Vec<Store>,
+    /// The progress of work in `stores`.
+    pub(super) meter: Meter,
     pub(super) keyring: Keyring,
     /// Why the other directories cannot be used.
     pub(super) faults: Vec<String>,
@@ -105,13 +107,15 @@ impl BackupDirs {
         let (first, _) = dirs.first().ok_or_else(|| Failure::Directories(faults.clone()))?;
         let scratch = desired.scratch.clone().unwrap_or_else(|| first.join(SCRATCH));
         check_usable(cluster, &scratch, None, check).await?;
+        let meter = Meter::default();
         Ok(Self {
             cluster: cluster.clone(),
             spec: desired,
             name: spec.name.clone(),
             uuid,
             epoch: lineage.epoch.get(),
-            stores: dirs.into_iter().map(|(_, store)| store).collect(),
+            stores: dirs.into_iter().map(|(_, store)| store.with_meter(&meter)).collect(),
+            meter,
             keyring,
             faults,
             scratch,

@@ -15,7 +15,7 @@ use super::{
     delegate::{Job, delegate},
     dirs::BackupDirs,
     error::{BackupError, Failure},
-    remote,
+    metered, remote,
     repair::{refill, scrub},
     verify::{Copies, verify},
 };
@@ -89,7 +89,10 @@ async fn run(
     }
     let verdict = verify(cluster, id, Copies::All, progress).await?;
     let Gathered { catalog, .. } = catalog::gather(cluster, StoreListing::Fresh).await;
-    progress.note(remote::blocking(move || follow_deltas(&catalog, id)).await?).await;
+    let (text, meter) =
+        (format!("following the deltas after backup {id}"), catalog.meter().clone());
+    let followed = remote::blocking(move || follow_deltas(&catalog, id));
+    progress.note(metered::step(progress, text, &meter, followed).await?).await;
     if errors.is_empty() {
         return Ok(verdict);
     }

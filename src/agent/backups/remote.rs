@@ -43,7 +43,9 @@ pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, BackupError> {
 
 /// This cluster's store in a bucket.
 pub(super) fn store(dirs: &BackupDirs, bucket: &Bucket) -> Store {
-    Store::remote(dirs.disk(), bucket, &dirs.name, &dirs.uuid).with_keyring(dirs.keyring.clone())
+    Store::remote(dirs.disk(), bucket, &dirs.name, &dirs.uuid)
+        .with_keyring(dirs.keyring.clone())
+        .with_meter(&dirs.meter)
 }
 
 /// Opens all object stores. Also returns the errors of those that cannot be opened.

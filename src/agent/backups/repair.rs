@@ -14,12 +14,11 @@ use backup::{
 use control::Entry;
 use host::problem::ProblemCode;
 use tokio::time::Instant;
-use wire::agentpb::StoreListing;
 
 use super::{
     catalog,
     deltas::saved::TRIMMED,
-    dirs::BackupDirs,
+    dirs::{BYTES_A_SECOND, BackupDirs},
     error::BackupError,
     scrub::{Scrub, stamps},
     space::refill_floor,
@@ -229,7 +228,7 @@ pub(super) async fn refill(
     had: &BTreeSet<BackupId>,
 ) -> Result<(Vec<String>, Option<String>), BackupError> {
     let cluster = &dirs.cluster;
-    let catalog = Arc::new(catalog::gather(cluster, StoreListing::Cached).await.catalog);
+    let catalog = Arc::new(catalog::gather_for_copies(cluster, dirs.spec.copy_rate).await);
     let Refilled { backups, revisions, errors } = copy_missing(dirs, store, &catalog).await?;
     if !backups.is_empty() {
         dirs.remember(store).await;
@@ -299,6 +298,7 @@ pub(super) async fn with_refill<T: Send + 'static>(
         (dirs.spec.for_dirs(), recorded(dirs), refill_floor(dirs, store).await);
     let now_s = dirs.cluster.now_ms() / 1000;
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
+    let bytes = bytes * dirs.spec.copy_rate.map_or(1, |rate| 1 + BYTES_A_SECOND / rate);
     let done = dirs.work_on(store.dir(), bytes, move || {
         let target = ListedLocation::list(listed)?;
         Ok(work(&Refill {

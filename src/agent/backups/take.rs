@@ -11,7 +11,7 @@ use backup::{
     BackupId, Content, KeysHash, Manifest, SnapshotFacts, free_space, read_snapshot,
     require_free_space, set_v2_keys,
 };
-use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, v2::V2Keys};
+use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, shown_transfer, v2::V2Keys};
 use bytes::Bytes;
 use client::{Client, ClientOptions};
 use control::{BackupEntry, ControlError, TakenBackup};
@@ -25,7 +25,7 @@ use super::{
     deltas::last_recorded,
     dirs::BackupDirs,
     error::{BackupError, Failure, Transient},
-    note,
+    metered, note,
     sources::sources,
     v2_keys,
 };
@@ -36,8 +36,7 @@ use crate::{
 
 /// The timeout of a call to a member, in addition to the time that it needs to read its database.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// Progress is reported after every this many bytes.
-const REPORT_BYTES: u64 = 32 * 1024 * 1024;
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A snapshot in the scratch directory.
 struct Received {
@@ -90,6 +89,12 @@ pub(crate) enum BackupKind {
     Scheduled,
     Manual,
     Pinned,
+}
+
+impl BackupKind {
+    pub(crate) const fn requested(pin: bool) -> Self {
+        if pin { Self::Pinned } else { Self::Manual }
+    }
 }
 
 /// Takes a backup now.
@@ -205,17 +210,24 @@ async fn receive(
         .await
         .map_err(Failure::Transfer)?;
     let path = file.clone();
-
+    progress.waiting(format!("checking the snapshot from {node}"));
     let read =
         dirs.work_on(&dirs.scratch, reception.bytes, move || read_snapshot(&*disk, &path)).await;
     let (facts, content) =
         read.map_err(|error| error.context("cannot read the received snapshot"))?;
-    let (keys, hash) = match ask(&client, facts.revision).await {
-        (Some(keys), Some(hash)) => (Some(keys), Some(hash)),
+    let (slow, mut hash) = (client.with_request_timeout(limit), None);
+    let (keys, confirmed) = tokio::join!(
+        slow.count_keys(Revision::from(facts.revision)),
+        Box::pin(confirm_source(cluster, node, facts.revision, &mut hash))
+    );
+    let confirmed_by = confirmed.map_err(BackupError::member)?;
+    if hash.is_none() {
+        hash = hash_of(&slow, Revision::from(facts.revision)).await;
+    }
+    let (keys, hash) = match (keys.ok(), hash) {
+        both @ (Some(_), Some(_)) => both,
         partial => ask_others(cluster, node, facts.revision).await.unwrap_or(partial),
     };
-    let confirmed = Box::pin(confirm_source(cluster, node, facts.revision)).await;
-    let confirmed_by = confirmed.map_err(BackupError::member)?;
     // A member that answers a linearizable read has applied all earlier writes.
     let now = match client.health().await {
         Ok(_) => client.status().await.ok().map(|status| status.revision.get()),
@@ -246,10 +258,13 @@ async fn started<T>(
 async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) {
     let revision = Revision::from(revision);
     let client = client.with_request_timeout(scan_timeout(client).await);
-    let (keys, hash) = tokio::join!(client.count_keys(revision), client.hash_kv(revision));
-    let hash =
-        hash.map(|hash| KeysHash { hash: hash.hash, compact_revision: hash.compact_revision });
-    (keys.ok(), hash.ok())
+    let (keys, hash) = tokio::join!(client.count_keys(revision), hash_of(&client, revision));
+    (keys.ok(), hash)
+}
+
+async fn hash_of(client: &Client, revision: Revision) -> Option<KeysHash> {
+    let hash = client.hash_kv(revision).await.ok()?;
+    Some(KeysHash { hash: hash.hash, compact_revision: hash.compact_revision })
 }
 
 /// Asks the other nodes for the key count and hash, in case the sender has left the cluster.
@@ -282,12 +297,12 @@ struct Reception<'a> {
     free_space: u64,
     dir: &'a Path,
     rate: Option<u64>,
-    reported: u64,
+    reported: Duration,
 }
 
 impl<'a> Reception<'a> {
     fn new(dir: &'a Path, free_space: u64, rate: Option<u64>) -> Self {
-        Self { started: Instant::now(), bytes: 0, free_space, dir, rate, reported: 0 }
+        Self { started: Instant::now(), bytes: 0, free_space, dir, rate, reported: Duration::ZERO }
     }
 
     /// Counts a message. Returns its data, the pause that keeps to the rate limit, and a progress
@@ -302,10 +317,10 @@ impl<'a> Reception<'a> {
         if total > self.free_space {
             return Err(Failure::NoSpace { path: self.dir.to_owned(), bytes: total }.into());
         }
-        let is_due = self.bytes >= self.reported + REPORT_BYTES;
+        let is_due = self.started.elapsed() >= self.reported + REPORT_INTERVAL;
         let report = is_due.then(|| {
-            self.reported = self.bytes;
-            format!("{} of {}", shown_bytes(self.bytes), shown_bytes(total))
+            self.reported = self.started.elapsed();
+            shown_transfer(self.bytes, total, self.reported)
         });
         let due = self.rate.map(|rate| Duration::from_secs(self.bytes / rate));
         let pause = due.map_or(Duration::ZERO, |due| due.saturating_sub(self.started.elapsed()));
@@ -349,11 +364,11 @@ async fn store(
     let (mut stored, mut faults) = (None, dirs.faults.clone());
     for store in &dirs.stores {
         let dir = store.dir();
-        progress.step(format!("writing the backup to {}", dir.display())).await;
+        let text = format!("writing the backup to {}", dir.display());
         let (file, draft, to, host) =
             (file.clone(), draft.clone(), store.watched(), dirs.host.clone());
         let put = dirs.work_on(dir, draft.snapshot.bytes, move || to.put(&file, draft, &host));
-        match put.await {
+        match metered::step(progress, text, &dirs.meter, put).await {
             Ok(manifest) => {
                 if stored.is_none() {
                     let error = record(dirs, &manifest).await.err();

@@ -7,8 +7,11 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, History, Manifest, Store, V2Facts, Verified, require_free_space};
-use base::{Revision, VerificationLevel};
+use backup::{
+    BackupId, History, Manifest, Store, V2Facts, Verified, WatchedDisk, has_keys_of,
+    require_free_space,
+};
+use base::{Revision, VerificationLevel, limits::DISK_RESERVE};
 use client::KvHash;
 use control::BackupEntry;
 use host::{ExpectedState, Restored};
@@ -18,7 +21,7 @@ use super::{
     POLL_INTERVAL,
     dirs::BackupDirs,
     error::{BackupError, Failure, Refusal, Transient},
-    note, note_failure, remote,
+    metered, note, note_failure, remote,
 };
 use crate::{cluster::AgentContext, maintenance::comparison::confirm, progress::ProgressSender};
 
@@ -81,17 +84,18 @@ pub(super) async fn verify(
             Ok(Some(found)) => (found.manifest.map_err(Fault::damaged), found.fault),
             Err(why) => (Err(Fault::OfHost(why)), None),
         };
-        progress.step(format!("verifying backup {id} in {}", dir.display())).await;
+        let text = format!("verifying backup {id} in {}", dir.display());
         let tried = match found {
             // This snapshot has already passed the test restore, so check only the copy's
             // checksums.
             Ok(manifest) if served.as_ref() == Some(&manifest.snapshot) => {
-                let read = store.clone();
-                let bytes = manifest.snapshot.bytes;
-                classify(dirs.work_on(dir, bytes, move || Ok(read.check(&manifest))).await)
+                let (read, bytes) = (store.clone(), manifest.snapshot.bytes);
+                let checked = dirs.work_on(dir, bytes, move || Ok(read.check(&manifest)));
+                classify(metered::step(progress, text, &dirs.meter, checked).await)
             }
             Ok(manifest) => {
-                let done = compare(&dirs, store, &manifest, progress).await;
+                let done = compare(&dirs, store, &manifest, progress);
+                let done = metered::step(progress, text, &dirs.meter, done).await;
                 cleared(&dirs, done).await.map(|reached| {
                     level = reached;
                     served = Some(manifest.snapshot);
@@ -250,11 +254,10 @@ async fn verify_deltas(
         }
     }
     let Some((store, (this, base))) = found else { return Ok(()) };
-    progress.step(format!("verifying the deltas from backup {} to {id}", base.id)).await;
-    let compacted = this.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
-    let restored = restored(dirs, store, &base, id.revision, compacted).await;
-    let restored = cleared(dirs, restored).await;
-    let cause = match restored.map(|restored| difference(&this, &restored, false)) {
+    let text = format!("verifying the deltas from backup {} to {id}", base.id);
+    let compared = replayed_difference(dirs, store, &base, &this, progress);
+    let compared = metered::step(progress, text, &dirs.meter, compared).await;
+    let cause = match cleared(dirs, compared).await {
         Ok(None) => return Ok(()),
         Ok(Some(why)) => {
             // The deltas may come from a corrupt member, and the next regular comparison may be hours away.
@@ -273,6 +276,28 @@ async fn verify_deltas(
     };
     let error = Failure::DeltasDiffer { id, base: base.id, cause };
     Err(recorded_failure(cluster, None, error.into()).await)
+}
+
+/// Describes how `base` and the deltas after it differ from the verified backup `next`.
+async fn replayed_difference(
+    dirs: &BackupDirs,
+    store: &Store,
+    base: &Manifest,
+    next: &Manifest,
+    progress: &ProgressSender,
+) -> Result<Option<String>, Fault> {
+    unpack(dirs, store, base, next.id.revision).await?;
+    let (disk, file, expected) =
+        (WatchedDisk::new(dirs.disk(), DISK_RESERVE), dirs.temporary("verified.db"), next.clone());
+    let bytes = base.snapshot.bytes + next.snapshot.bytes;
+    let is_same = dirs.work_on(&dirs.scratch, bytes, move || has_keys_of(&disk, &file, &expected));
+    // A member has just served these keys. In any other case, a second member decides.
+    if matches!(is_same.await, Ok(true)) {
+        return Ok(None);
+    }
+    progress.step("restoring the deltas into a test member".to_owned()).await;
+    let compacted = next.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
+    Ok(difference(next, &serve(dirs, next.id.revision, compacted).await?, false))
 }
 
 /// Waits up to `RECORDED_MAX` for the recorder to store a revision.
@@ -321,7 +346,8 @@ async fn compare(
     if let Some(doubt) = confirm::doubt(manifest, &dirs.cluster.control.state()) {
         return Err(Fault::OfHost(Refusal::Unconfirmed(doubt).into()));
     }
-    let restored = restored(dirs, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
+    unpack(dirs, store, manifest, manifest.facts.revision).await?;
+    let restored = serve(dirs, manifest.facts.revision, NOT_COMPACTED).await?;
     if let Err(error) = &restored.keys {
         progress.note(format!("cannot compare the backup's keys: {error}")).await;
     }
@@ -352,25 +378,28 @@ async fn cleared<T>(dirs: &BackupDirs, result: Result<T, Fault>) -> Result<T, Fa
     result.and_then(|value| removed.map(|()| value))
 }
 
-/// Restores a backup and its deltas up to `revision` into a test member. The member's keys are
-/// hashed with `compacted` as the compaction revision. The snapshot stays until [`cleared`].
-async fn restored(
+/// Writes the snapshot of a backup and its deltas up to `revision`. It stays until [`cleared`].
+async fn unpack(
     dirs: &BackupDirs,
     store: &Store,
     manifest: &Manifest,
     revision: i64,
-    compacted: i64,
-) -> Result<Restored, Fault> {
+) -> Result<(), Fault> {
     dirs.clear_temporary().await.map_err(Fault::OfHost)?;
-    let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
-    let (packed, what, to) = (store.watched(), manifest.clone(), file.clone());
+    let (packed, what, to) = (store.watched(), manifest.clone(), dirs.temporary("verified.db"));
     let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
     let unpack = dirs.work_on(&dirs.scratch, manifest.snapshot.bytes, move || {
         // The size of the rest is not known yet, so its writers watch the free space.
         require_free_space(&*disk, &scratch, what.snapshot.bytes)?;
         Ok(packed.unpack_at(&what, revision, History::Kept, &to))
     });
-    classify(unpack.await)?;
+    classify(unpack.await)
+}
+
+/// Restores the unpacked snapshot into a test member. The member's keys are hashed with `compacted`
+/// as the compaction revision.
+async fn serve(dirs: &BackupDirs, revision: i64, compacted: i64) -> Result<Restored, Fault> {
+    let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
     let revision = Revision::from(revision);
     let restored = host::try_backup(&dirs.cluster.host, file, dir, revision, compacted).await;
     // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.

@@ -181,7 +181,11 @@ fn upload_warnings(
                 text,
             ));
         };
-        if let Some(what) = &store.warning {
+        // An outage also fails the pruning, which needs no warning of its own.
+        let cause = store.failure.as_deref().and_then(|why| why.rsplit(": ").next());
+        if let Some(what) = &store.warning
+            && cause.is_none_or(|cause| !what.ends_with(cause))
+        {
             warn(format!("object store {url}: {what}"));
         }
         if let Some(why) = &store.failure {
@@ -282,6 +286,11 @@ mod tests {
         assert_eq!(
             describe(UploadReport { failure: Some("down".into()), ..has() }, 6),
             "object store s3://b: down"
+        );
+        let (failure, warning) = (Some("put: down".into()), Some("cannot prune: down".into()));
+        assert_eq!(
+            describe(UploadReport { failure, warning, ..has() }, 6),
+            "object store s3://b: put: down"
         );
     }
 

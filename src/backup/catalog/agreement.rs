@@ -3,23 +3,32 @@
 //! A member with corrupt data can evaluate a transaction differently, so two intact deltas can hold
 //! different writes for one revision. Neither the order of the sources nor their number shows which
 //! is right, because copies spread. A chain therefore ends before such a revision.
+//!
+//! Hosts return digests of ranges. Their files are downloaded only to locate a difference.
 
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{self, ErrorKind},
+    panic::resume_unwind,
     path::PathBuf,
+    thread,
 };
 
 use bucket::StoreError;
-use wire::mvccpb::{KeyValue, event::EventType};
+use wire::mvccpb::{Event, KeyValue, event::EventType};
 
-use super::{Catalog, Fault, FileId};
-use crate::{delta::DeltaId, delta_stream::Item, id::BackupId, snapshot::damaged};
+use super::{Catalog, Fault, FileId, RevisionRange, digest::SourceDigests};
+use crate::{chain::runs, delta::DeltaId, id::BackupId, snapshot::damaged};
+
+/// A range ends with the delta that reaches one of these limits. They bound the time of a call, the
+/// memory for digests, and the download that locates a difference.
+const RANGE_BYTES: u64 = 64 << 20;
+const RANGE_REVISIONS: i64 = 100_000;
 
 /// Two intact deltas that hold different writes for one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,15 +90,7 @@ impl Catalog {
         if known.is_some() {
             return known;
         }
-        let conflict = loop {
-            let copies = self.copies_between(epoch, after, until);
-            let conflict = self.compare(&copies, after, until);
-            // A delta that was merged meanwhile has a replacement in the new listing.
-            let current = self.copies_between(epoch, after, until);
-            if current.iter().all(|copy| copies.binary_search_by_key(&order(copy), order).is_ok()) {
-                break conflict;
-            }
-        };
+        let conflict = self.compare(RevisionRange { epoch, after, until });
         let mut findings = self.findings.lock();
         let agreed = conflict.as_ref().map_or(until, |it| it.revision - 1);
         findings.compared.agreed.push((epoch, after, agreed));
@@ -131,16 +132,22 @@ impl Catalog {
     /// Visits the revision and the [`row_hash`] of each event in a delta. Returns `false` if the
     /// delta cannot be read to its verified end; the visited values must then be discarded.
     pub(crate) fn hash_rows(&self, copy: DeltaCopy, visit: &mut dyn FnMut(i64, u64)) -> bool {
+        self.visit_events(copy, &mut |event| {
+            let is_deletion = event.r#type() == EventType::Delete;
+            let pair = event.kv.unwrap_or_default();
+            visit(pair.mod_revision, row_hash(&pair, is_deletion));
+        })
+    }
+
+    /// Like [`Self::hash_rows`], with the events themselves.
+    pub(super) fn visit_events(&self, copy: DeltaCopy, visit: &mut dyn FnMut(Event)) -> bool {
         let (index, id) = copy;
         if !self.findings.lock().is_usable(index, FileId::Delta(id)) {
             return false;
         }
-        let read = self.sources[index].store.stream_delta(id).and_then(|mut stream| {
-            while let Some(item) = stream.next_item()? {
-                let Item::Event(event) = item else { continue };
-                let is_deletion = event.r#type() == EventType::Delete;
-                let pair = event.kv.unwrap_or_default();
-                visit(pair.mod_revision, row_hash(&pair, is_deletion));
+        let read = self.stores[index].stream_delta(id).and_then(|mut stream| {
+            while let Some(event) = stream.next_event()? {
+                visit(event);
             }
             Ok(())
         });
@@ -153,45 +160,85 @@ impl Catalog {
         read.is_ok()
     }
 
-    /// Reads each delta that overlaps another one once. Holds one hash per revision of a file.
-    fn compare(&self, copies: &[DeltaCopy], after: i64, mut until: i64) -> Option<Conflict> {
-        let (mut seen, mut conflict) = (BTreeMap::<i64, (u64, DeltaCopy)>::new(), None);
-        for (at, &copy) in copies.iter().enumerate() {
-            let (_, id) = copy;
-            if id.after >= until {
-                break;
-            }
-            seen = seen.split_off(&(id.after + 1));
-            if seen.is_empty() && copies.get(at + 1).is_none_or(|(_, next)| !next.overlaps(&id)) {
-                continue;
-            }
-            for (revision, hash) in self.revision_hashes(copy, after, until) {
-                let (known, first) = *seen.entry(revision).or_insert((hash, copy));
-                if known != hash {
-                    let name =
-                        |(index, id): DeltaCopy| (self.sources[index].store.dir().to_owned(), id);
-                    conflict = Some(Conflict { revision, files: [first, copy].map(name) });
-                    // A later file may still disagree about an earlier revision.
-                    until = revision - 1;
-                    break;
-                }
-            }
-        }
-        conflict
+    fn compare(&self, whole: RevisionRange) -> Option<Conflict> {
+        let compared = (0..self.sources.len()).filter(|index| !self.is_spared(*index));
+        let mut sources: Vec<_> = compared.map(|index| SourceDigests::new(self, index)).collect();
+        let ranges = self.split(whole);
+        self.meter.start("comparing copies", ranges.iter().map(|(_, bytes)| bytes).sum());
+        ranges.into_iter().find_map(|(range, bytes)| {
+            let conflict = self.compare_range(&mut sources, range);
+            self.meter.add(bytes);
+            conflict
+        })
     }
 
-    /// One hash for each revision of a delta in `after + 1..=until`; none if it cannot be read.
-    fn revision_hashes(&self, copy: DeltaCopy, after: i64, until: i64) -> Vec<(i64, u64)> {
-        let mut hashes = Vec::<(i64, u64)>::new();
-        let is_intact = self.hash_rows(copy, &mut |revision, row| {
-            if revision > after && revision <= until {
-                let earlier = hashes.pop_if(|(last, _)| *last == revision);
-                let mut hasher = DefaultHasher::new();
-                (earlier, row).hash(&mut hasher);
-                hashes.push((revision, hasher.finish()));
+    /// Ranges that each source lists completely or not at all, with the size of one copy.
+    fn split(&self, whole: RevisionRange) -> Vec<(RevisionRange, u64)> {
+        let mut ends = BTreeSet::new();
+        for index in 0..self.sources.len() {
+            let deltas: Vec<_> = self.deltas_of(index, whole).iter().map(|(id, _)| *id).collect();
+            let bounds = runs(&deltas).into_iter().flat_map(|run| [run.after, run.end.revision]);
+            ends.extend(bounds.map(|end| end.clamp(whole.after, whole.until)));
+        }
+        let mut ranges = Vec::new();
+        for (&after, &until) in ends.iter().zip(ends.iter().skip(1)) {
+            let (mut rest, mut total) = (RevisionRange { after, until, ..whole }, 0);
+            for (_, id, bytes) in self.preferred_chain(rest) {
+                let end = id.end.revision;
+                total += bytes;
+                if end < until && (total >= RANGE_BYTES || end - rest.after >= RANGE_REVISIONS) {
+                    ranges.push((RevisionRange { until: end, ..rest }, total));
+                    (rest.after, total) = (end, 0);
+                }
             }
+            ranges.push((rest, total));
+        }
+        ranges
+    }
+
+    fn compare_range(
+        &self,
+        sources: &mut [SourceDigests<'_>],
+        range: RevisionRange,
+    ) -> Option<Conflict> {
+        let (mut holders, mut deltas) = (Vec::new(), Vec::new());
+        for source in sources {
+            let own = self.deltas_of(source.index, range);
+            holders.extend((!own.is_empty()).then_some(source));
+            deltas.extend(own);
+        }
+        deltas.sort_unstable();
+        if !deltas.windows(2).any(|pair| pair[0].0.overlaps(&pair[1].0)) {
+            return None;
+        }
+        let digests: Vec<_> = thread::scope(|scope| {
+            let calls: Vec<_> =
+                holders.iter_mut().map(|it| scope.spawn(move || it.obtain(range))).collect();
+            calls
+                .into_iter()
+                .map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                .collect()
         });
-        if is_intact { hashes } else { Vec::new() }
+        // A source without a digest has been read, and may have some of the revisions.
+        let mut holders: Vec<_> = holders.into_iter().zip(digests).collect();
+        holders.retain(|(it, digest)| digest.is_some() || it.revisions(range).next().is_some());
+        if holders.iter().all(|(_, digest)| digest.is_some() && *digest == holders[0].1) {
+            return None;
+        }
+        let (mut read, mut all) = (BTreeSet::new(), Vec::new());
+        for (source, digest) in &mut holders {
+            // One copy stands for all with the same digest.
+            if digest.is_none_or(|it| !read.contains(&it)) {
+                read.extend(source.compute(range));
+                let index = source.index;
+                all.extend(source.revisions(range).map(|(at, digest, id)| (at, digest, index, id)));
+            }
+        }
+        all.sort_by_key(|(revision, ..)| *revision);
+        let pair = all.windows(2).find(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1)?;
+        let files =
+            [pair[0], pair[1]].map(|(.., index, id)| (self.stores[index].dir().to_owned(), *id));
+        Some(Conflict { revision: pair[0].0, files })
     }
 }
 

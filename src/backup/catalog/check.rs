@@ -3,7 +3,11 @@
 use std::{convert::Infallible, io};
 
 use super::{Catalog, FileId, Route};
-use crate::{delta::Position, id::BackupId};
+use crate::{
+    delta::{DeltaId, Position},
+    id::BackupId,
+    inventory::ListedLocation,
+};
 
 impl Catalog {
     /// Reads every file that a route needs. After a failure the catalog no longer offers this
@@ -32,7 +36,7 @@ impl Catalog {
         let conflict = self.first_conflict(epoch, position.revision, until);
         let until = conflict.as_ref().map_or(until, |it| it.revision - 1);
         while position.revision < until {
-            let next = self.read_next(epoch, position, |store, id| {
+            let next = self.read_next(epoch, position, until, |store, id| {
                 store.replay_delta::<Infallible>(id, position, until, &mut |_, _| Ok(()))
             });
             match next {
@@ -46,15 +50,26 @@ impl Catalog {
     /// Reads all copies of all files. Afterwards every offered state is known to restore.
     pub fn check_all(&self) {
         for (index, source) in self.sources.iter().enumerate() {
-            let backups = source.inventory.backups.iter().filter_map(|it| it.whole());
-            let files = backups.map(|manifest| FileId::Backup(manifest.id));
-            for file in
-                files.chain(source.inventory.deltas.iter().map(|(id, _)| FileId::Delta(*id)))
-            {
-                let is_usable = self.findings.lock().is_usable(index, file);
-                if is_usable && let Err(error) = source.check(file) {
-                    self.note_fault(index, file, &error);
+            let source = ListedLocation {
+                store: self.stores[index].clone(),
+                inventory: source.inventory.clone(),
+            };
+            let check = |file, ahead: &[(DeltaId, u64)]| {
+                if self.findings.lock().is_usable(index, file) {
+                    source.store.read_ahead(ahead.iter().copied());
+                    if let Err(error) = source.check(file) {
+                        self.note_fault(index, file, &error);
+                    }
                 }
+            };
+            for manifest in source.inventory.backups.iter().filter_map(|it| it.whole()) {
+                check(FileId::Backup(manifest.id), &[]);
+            }
+            let deltas = &source.inventory.deltas;
+            self.meter.start("deltas", deltas.iter().map(|(_, bytes)| bytes).sum());
+            for (at, (id, bytes)) in deltas.iter().enumerate() {
+                check(FileId::Delta(*id), &deltas[at..]);
+                self.meter.add(*bytes);
             }
         }
         // Intact deltas can still belong to another history. Each chain is followed until it joins that of a later backup.

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use bucket::{Refusal, StoreError};
 use disk::DiskFile;
 
-use super::{Catalog, Fault, FileId};
+use super::{Catalog, Fault, FileId, RevisionRange};
 use crate::{
     delta::{DeltaId, Position},
     id::BackupId,
@@ -21,7 +21,7 @@ impl Catalog {
     pub(crate) fn read_snapshot(&self, id: BackupId, to: Option<&dyn DiskFile>) -> io::Result<()> {
         self.read_backup(id, |store, manifest| {
             to.map_or(Ok(()), |to| to.set_len(0))?;
-            unpack(store.reader(&manifest.file_name())?, manifest, store.keyring(), to)
+            unpack(store.snapshot_reader(manifest)?, manifest, store.keyring(), to)
         })
     }
 
@@ -34,7 +34,7 @@ impl Catalog {
         let mut cause = damaged(format!("backup {id} has no intact copy"));
         for (index, copy) in self.copies(id) {
             let Ok(manifest) = &copy.manifest else { continue };
-            match read(&self.sources[index].store, manifest) {
+            match read(&self.stores[index], manifest) {
                 Err(error) if !is_out_of_space(&error) => {
                     self.note_fault(index, FileId::Backup(id), &error);
                     cause = error;
@@ -46,15 +46,20 @@ impl Catalog {
     }
 
     /// Calls `read` for each delta with the revision after `from` until one continues from there. `read` returns `None` for a delta of
-    /// a different history.
+    /// a different history. The deltas up to `until` may be downloaded in advance.
     pub(crate) fn read_next<T>(
         &self,
         epoch: u64,
         from: Position,
+        until: i64,
         mut read: impl FnMut(&Store, DeltaId) -> io::Result<Option<T>>,
     ) -> io::Result<T> {
         let revision = from.revision;
         self.findings.lock().replayed = Some(revision);
+        let range = RevisionRange { epoch, after: revision, until };
+        if self.findings.lock().remaining != Some(range) {
+            self.meter.start("deltas", self.preferred_chain(range).map(|(.., bytes)| bytes).sum());
+        }
         let mut cause = damaged(format!("no intact delta contains revision {}", revision + 1));
         loop {
             let mut candidates = self.deltas_with(epoch, revision + 1).into_iter();
@@ -62,8 +67,18 @@ impl Catalog {
                 !self.findings.lock().foreign.contains(&(*index, *id, from))
             };
             let Some((index, id)) = candidates.find(is_untried) else { return Err(cause) };
-            match read(&self.sources[index].store, id) {
-                Ok(Some(result)) => return Ok(result),
+            let (bytes, rest) =
+                (self.delta_bytes(index, id), RevisionRange { after: id.end.revision, ..range });
+            let later = self
+                .preferred_chain(rest)
+                .map_while(|(of, id, bytes)| (of == index).then_some((id, bytes)));
+            self.stores[index].read_ahead(std::iter::once((id, bytes)).chain(later));
+            match read(&self.stores[index], id) {
+                Ok(Some(result)) => {
+                    self.meter.add(bytes);
+                    self.findings.lock().remaining = Some(rest);
+                    return Ok(result);
+                }
                 Ok(None) => {
                     cause = damaged(format!(
                         "{id} belongs to a different history: its revision {revision} has other writes"
@@ -81,6 +96,23 @@ impl Catalog {
                 }
             }
         }
+    }
+
+    /// The source, name and size of the deltas that a pass reads if none fails.
+    pub(super) fn preferred_chain(
+        &self,
+        mut range: RevisionRange,
+    ) -> impl Iterator<Item = (usize, DeltaId, u64)> {
+        std::iter::from_fn(move || {
+            let next = (range.after < range.until).then(|| range.after + 1)?;
+            let (index, id) = *self.deltas_with(range.epoch, next).first()?;
+            range.after = id.end.revision;
+            Some((index, id, self.delta_bytes(index, id)))
+        })
+    }
+
+    fn delta_bytes(&self, index: usize, id: DeltaId) -> u64 {
+        self.findings.lock().deltas[index].get(&id).copied().unwrap_or(0)
     }
 
     /// Stops using a copy. Returns `false` for a delta that was merged or pruned since the listing, which is not a fault.

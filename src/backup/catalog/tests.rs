@@ -1,7 +1,7 @@
 //! Catalog tests with several hosts that record one history. However their files are damaged, the
 //! catalog must offer exactly the states that still exist.
 
-use std::{ops::ControlFlow, path::Path, sync::Arc};
+use std::{ops::ControlFlow, path::Path};
 
 use disk::{Disk as _, Open, sim::SimDisk};
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ use wire::mvccpb::Event;
 
 use super::*;
 use crate::{
-    History, Recording, Refill, Store,
+    History, Recording, Refill,
     fixture::{backup, history, snapshot},
 };
 

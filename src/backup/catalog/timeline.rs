@@ -136,16 +136,20 @@ impl Catalog {
     /// When a revision was written: the narrowest interval that the readable deltas give.
     #[must_use]
     pub fn write_time(&self, epoch: u64, revision: i64) -> Option<TimeSpan> {
-        let deltas = self.deltas_with(epoch, revision).into_iter();
-        let spans = deltas.flat_map(|(index, id)| self.spans(index, id));
-        spans.filter(|span| (span.first..=span.last).contains(&revision)).reduce(|one, other| {
-            TimeSpan {
+        let mut spans = Vec::new();
+        for (index, id) in self.deltas_with(epoch, revision) {
+            if spans.is_empty() || !self.is_spared(index) {
+                spans.extend(self.spans(index, id));
+            }
+        }
+        spans.into_iter().filter(|span| (span.first..=span.last).contains(&revision)).reduce(
+            |one, other| TimeSpan {
                 first: one.first.max(other.first),
                 last: one.last.min(other.last),
                 since_ms: one.since_ms.max(other.since_ms),
                 at_ms: one.at_ms.min(other.at_ms),
-            }
-        })
+            },
+        )
     }
 
     fn certainty(&self, state: BackupId) -> Result<Certainty, TimeError> {
@@ -210,7 +214,9 @@ impl Catalog {
         if !self.findings.lock().is_usable(index, FileId::Delta(id)) {
             return Vec::new();
         }
-        self.sources[index].store.time_spans(id).unwrap_or_else(|error| {
+        let store = &self.stores[index];
+        let reported = store.agent().and_then(|agent| agent.time_spans(id));
+        reported.map_or_else(|| store.time_spans(id), Ok).unwrap_or_else(|error| {
             let file = FileId::Delta(id);
             self.note_fault(index, file, &self.sources[index].classify(file, error));
             Vec::new()

@@ -77,7 +77,7 @@ impl Store {
     }
 
     /// The times of all revisions of a delta.
-    pub(crate) fn time_spans(&self, id: DeltaId) -> io::Result<Vec<TimeSpan>> {
+    pub fn time_spans(&self, id: DeltaId) -> io::Result<Vec<TimeSpan>> {
         let (mut stream, mut spans) = (self.stream_delta(id)?, Vec::new());
         while let Some(item) = stream.next_item()? {
             if let Item::Span(span) = item {

@@ -62,10 +62,16 @@ impl Store {
     }
 
     pub(super) fn read_file(&self, name: &str) -> io::Result<Vec<u8>> {
+        if self.downloads.is_some() {
+            read_all(self.reader(name)?)
+        } else {
+            self.read_directly(name)
+        }
+    }
+
+    pub(super) fn read_directly(&self, name: &str) -> io::Result<Vec<u8>> {
         if self.remote.is_some() {
-            let mut content = Vec::new();
-            self.reader(name)?.read_to_end(&mut content)?;
-            return Ok(content);
+            return read_all(self.direct_reader(name)?);
         }
         match &self.bucket {
             Some(bucket) => bucket.objects().get(&bucket.key(name), None).map(Vec::from),
@@ -75,6 +81,10 @@ impl Store {
 
     /// Opens a file of any size for streaming.
     pub(crate) fn reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
+        self.downloads.as_ref().map_or_else(|| self.direct_reader(name), |it| it.open(self, name))
+    }
+
+    pub(super) fn direct_reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
         if let Some(remote) = &self.remote {
             return Ok(Box::new(Download::open(remote.clone(), name)?));
         }
@@ -142,6 +152,12 @@ impl Store {
         };
         if_found(removed).map(drop)
     }
+}
+
+fn read_all(mut from: impl Read) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    from.read_to_end(&mut content)?;
+    Ok(content)
 }
 
 pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

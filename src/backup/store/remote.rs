@@ -9,6 +9,12 @@ use std::{
 
 use bytes::Bytes;
 
+use crate::{
+    catalog::{Digest, RevisionRange},
+    delta::DeltaId,
+    delta_stream::TimeSpan,
+};
+
 /// Files are transferred in pieces of this size. A shorter piece is the last one.
 pub const CHUNK_BYTES: usize = 4 << 20;
 
@@ -19,11 +25,19 @@ pub trait RemoteFiles: Debug + Send + Sync {
     /// The host that has the directory; `None` for an object store.
     fn host(&self) -> Option<&str>;
 
+    fn is_object_store(&self) -> bool;
+
     /// Lists the names and sizes of the deltas.
     fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>>;
 
     /// Reads up to [`CHUNK_BYTES`] of a file.
     fn read(&self, name: &str, offset: u64) -> io::Result<Bytes>;
+
+    /// The host's [`crate::Store::digest`]. After `None`, the caller reads the files itself.
+    fn digest(&self, range: RevisionRange) -> Option<Digest>;
+
+    /// The host's [`crate::Store::time_spans`]. After `None`, the caller reads the file itself.
+    fn time_spans(&self, id: DeltaId) -> Option<Vec<TimeSpan>>;
 }
 
 pub(super) struct Download {

@@ -29,7 +29,8 @@ impl Store {
     pub fn put(&self, snapshot: &Path, draft: Manifest, host: &str) -> io::Result<Manifest> {
         let part = self.begin(draft.id, host)?;
         let packed = || -> io::Result<Manifest> {
-            let from = self.disk.open(snapshot, Open::Read)?;
+            let from = Sequential::new(self.disk.open(snapshot, Open::Read)?);
+            let from = self.meter.reading("compressing", draft.snapshot.bytes, from);
             let stored = pack(from, self.disk.open(&part, Open::Create)?, &self.keyring)?;
             let schema = match draft.facts.v2 {
                 Some(_) => SCHEMA_V2,
@@ -39,6 +40,7 @@ impl Store {
             let recipients = self.keyring.recipients().to_vec();
             let manifest = Manifest { schema, stored, recipients, ..draft };
             let written = Sequential::new(self.disk.open(&part, Open::Read)?);
+            let written = self.meter.reading("reading back", manifest.stored.bytes, written);
             unpack(written, &manifest, &self.keyring, None)?;
             Ok(manifest)
         };
@@ -81,13 +83,21 @@ impl Store {
         self.disk.open(&self.path(&manifest.file_name())?, Open::Read)
     }
 
+    pub(crate) fn snapshot_reader(&self, manifest: &Manifest) -> io::Result<impl io::Read> {
+        Ok(self.meter.reading(
+            "snapshot",
+            manifest.stored.bytes,
+            self.reader(&manifest.file_name())?,
+        ))
+    }
+
     /// Writes a backup's snapshot to a new file and verifies its checksums.
     ///
     /// # Errors
     /// `AlreadyExists` if `to` exists, `InvalidData` if the backup is damaged. A partial output
     /// file is removed.
     pub fn unpack(&self, manifest: &Manifest, to: &Path) -> io::Result<()> {
-        let packed = self.reader(&manifest.file_name())?;
+        let packed = self.snapshot_reader(manifest)?;
         let file = self.disk.open(to, Open::CreateNew)?;
         let written =
             unpack(packed, manifest, &self.keyring, Some(&*file)).and_then(|()| file.sync());
@@ -103,7 +113,7 @@ impl Store {
     /// # Errors
     /// `InvalidData` if the backup is damaged.
     pub fn check(&self, manifest: &Manifest) -> io::Result<()> {
-        unpack(self.reader(&manifest.file_name())?, manifest, &self.keyring, None)
+        unpack(self.snapshot_reader(manifest)?, manifest, &self.keyring, None)
     }
 
     /// Deletes a backup. The manifest goes first, so a crash cannot leave a backup without data.

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::directories::Directories;
 use crate::{
     manifest::Manifest,
+    meter::Meter,
     packing::Hashed,
     snapshot::damaged,
     store::{NOT_READ_BACK, Store, if_found},
@@ -129,7 +130,7 @@ impl Transfer {
         matches!(self.phase, Phase::Abandoned)
     }
 
-    pub(super) fn progress(&self) -> String {
+    pub(super) fn progress(&self, meter: &Meter) -> String {
         let total = self.manifest.stored.bytes;
         let (bytes, what) = match &self.phase {
             Phase::New | Phase::Abandoned => (0, "sent"),
@@ -137,7 +138,7 @@ impl Transfer {
             Phase::ReadingBack(read) => (read.bytes, "read back"),
             Phase::Done => (total, "read back"),
         };
-        progress(&self.manifest, bytes, what)
+        progress(&self.manifest, bytes, what, meter)
     }
 
     /// Sends or reads back one part. Returns the bytes transferred.
@@ -271,13 +272,16 @@ impl Transfer {
     }
 }
 
-pub(super) fn progress(manifest: &Manifest, bytes: u64, what: &str) -> String {
-    format!(
-        "{}: {} of {} {what}",
-        manifest.id,
-        shown_bytes(bytes),
-        shown_bytes(manifest.stored.bytes)
-    )
+pub(super) fn progress(
+    manifest: &Manifest,
+    bytes: u64,
+    what: &'static str,
+    meter: &Meter,
+) -> String {
+    let (id, total) = (manifest.id, manifest.stored.bytes);
+    meter.set(what, bytes, total);
+    let detail = meter.describe().unwrap_or_else(|| format!("{what}: {}", shown_bytes(total)));
+    format!("{id}: {detail}")
 }
 
 /// Reads the part at offset `at` of a file in `dir` that has `total` bytes.

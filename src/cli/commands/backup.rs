@@ -283,7 +283,11 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
     };
     let (point, ()) = choose_and_read(&backups, request, |point| {
         let (disk, revision, out) = (&*environment.disk, point.state.revision, &export.out);
-        let written = backups.catalog.unpack_at(disk, point.manifest, revision, History::Kept, out);
+        let written = ui
+            .quiet_step(&format!("Exporting revision {revision}"))
+            .metered(&environment.meter, |_| {
+                backups.catalog.unpack_at(disk, point.manifest, revision, History::Kept, out)
+            });
         written.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 Failure::failed(format!("{} already exists; choose a new file name", out.display()))

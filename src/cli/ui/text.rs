@@ -21,7 +21,9 @@ pub(crate) fn event_line(event: &Event) -> String {
         if location.is_empty() { String::new() } else { format!(" {}:", location.join(" ")) };
     let mut line = format!("{at}  {:<8}{location} {}", event.kind, event.what);
     // A note about a node is recorded as done even if it reports a failure.
-    if event.kind != "node" || event.outcome != "done" {
+    let is_note = event.kind == "node" && event.outcome == "done";
+    let is_implied = event.kind == "backup" && event.what.ends_with(&event.outcome);
+    if !is_note && !is_implied {
         line += &format!(": {}", event.outcome);
     }
     for more in [&event.why, &event.result] {

@@ -6,10 +6,11 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
-use backup::{Catalog, Keyring, ListedLocation, Store};
+use backup::{Catalog, Keyring, ListedLocation, Scratch, Store};
 use bucket::{Bucket, Credentials};
 use host::{is_local, remote_hosts};
 use spec::{ClusterSpec, StoreUrl};
@@ -28,6 +29,9 @@ use crate::{
     provision::workstation::copies_of,
     reporter::Reporter,
 };
+
+/// Temporary space per byte of a state: the snapshot, the sorted runs, and the merged runs or the plan.
+pub(super) const SCRATCH_FACTOR: u64 = 3;
 
 /// The options that locate and decrypt backups.
 #[derive(Debug)]
@@ -85,6 +89,8 @@ pub struct Listing {
     /// Whether all of the spec's destinations were searched.
     is_everywhere: bool,
     keep_deltas: Option<Duration>,
+    /// `None` if nothing was listed.
+    environment: Option<Environment>,
 }
 
 /// The backups of one cluster.
@@ -128,14 +134,29 @@ impl Listing {
                 format!("found backups of several clusters; select one with --from: {names}");
             return Err(Failure::new(USAGE, text));
         }
-        let (catalog, clock_warnings) = (Catalog::new(self.sources), self.clock_warnings);
+        let catalog = match &self.environment {
+            Some(environment) => catalog_of(self.sources, environment),
+            None => Catalog::new(self.sources),
+        };
         Ok(ClusterBackups {
             catalog,
-            clock_warnings,
+            clock_warnings: self.clock_warnings,
             of_other_clusters: Vec::new(),
             keep_deltas: self.keep_deltas,
         })
     }
+}
+
+/// A catalog for a command. It keeps its downloads in `TMPDIR`, in a quarter of the space that is
+/// not needed to compare two states.
+pub fn catalog_of(sources: Vec<ListedLocation>, environment: &Environment) -> Catalog {
+    let catalog = Catalog::new(sources).with_meter(&environment.meter);
+    let disk = Arc::new(environment.watched_disk());
+    let Ok(scratch) = Scratch::new(disk.clone(), std::env::temp_dir()) else { return catalog };
+    let sizes = catalog.listed_backups().filter_map(|it| Some(it.whole()?.snapshot.bytes));
+    let needed = sizes.max().unwrap_or(0).saturating_mul(2 * SCRATCH_FACTOR);
+    let spare = disk.left_after(scratch.directory(), needed).unwrap_or(0);
+    catalog.keeping_downloads(&scratch, spare / 4)
 }
 
 /// Whether this machine has none of the spec's nodes.
@@ -254,7 +275,7 @@ fn listed_in(
             store.directory_name()
         ));
     }
-    Ok(Listing { sources, ..Listing::default() })
+    Ok(Listing { sources, environment: Some(environment.clone()), ..Listing::default() })
 }
 
 async fn listed_everywhere(
@@ -264,7 +285,11 @@ async fn listed_everywhere(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Listing, Failure> {
-    let mut listing = Listing { is_everywhere: true, ..Listing::default() };
+    let mut listing = Listing {
+        is_everywhere: true,
+        environment: Some(environment.clone()),
+        ..Listing::default()
+    };
     let Some(backup_spec) = &spec.backup else { return Ok(listing) };
     let reader =
         Reader { cluster: Some(&spec.name), ..Reader::new(backup_source, Some(spec), environment) };

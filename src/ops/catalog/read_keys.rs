@@ -13,7 +13,7 @@ use spec::ClusterSpec;
 
 use crate::{
     catalog::{
-        discover::{ClusterBackups, is_workstation},
+        discover::{ClusterBackups, SCRATCH_FACTOR, is_workstation},
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
@@ -23,9 +23,6 @@ use crate::{
     outcome::Failure,
     reporter::Reporter,
 };
-
-/// Temporary space per byte of a state: the snapshot, the sorted runs, and the merged runs or the plan.
-const SCRATCH_FACTOR: u64 = 3;
 
 /// A state that the catalog offers.
 #[derive(Debug)]
@@ -101,9 +98,11 @@ impl<'a> ExactState<'a> {
         let (point, keys) = choose_and_read(backups, request(&selector, self.now), |point| {
             let (revision, backup) = (point.state.revision, point.manifest.id);
             reporter.step(format!("Reading revision {revision} from backup {backup}"));
-            let mut progress = |records| reporter.update(&|| format!("{records} records"));
             let query = KeyQuery { revision, prefix, scratch };
-            catalog.keys_at(point.manifest, query, &mut progress).map_err(|error| match error {
+            let keys = reporter.metered(catalog.meter(), |progress| {
+                catalog.keys_at(point.manifest, query, progress)
+            });
+            keys.map_err(|error| match error {
                 ReplayError::Scratch(error) => scratch_failed(scratch, &error),
                 error => Failure::failed(ErrorChain(&error).to_string()),
             })

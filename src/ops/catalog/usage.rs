@@ -123,8 +123,9 @@ fn read(
     reporter: &mut dyn Reporter,
 ) -> Result<(KeyUsage, Vec<RevisionGap>), Failure> {
     reporter.step(format!("Reading backup {}", period.until.manifest.id));
-    let mut progress = |records| reporter.update(&|| format!("{records} records"));
-    catalog.usage(period, query, scratch, &mut progress).map_err(|error| match error {
+    let usage = reporter
+        .metered(catalog.meter(), |progress| catalog.usage(period, query, scratch, progress));
+    usage.map_err(|error| match error {
         ReplayError::Scratch(error) => read_keys::scratch_failed(scratch, &error),
         error => Failure::failed(ErrorChain(&error).to_string()),
     })

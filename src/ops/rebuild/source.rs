@@ -9,15 +9,14 @@ use std::{
 };
 
 use backup::{
-    BackupId, Catalog, History, KeyFileError, Keyring, KitHistory, ListedLocation, RebuildKit,
-    Store,
+    BackupId, History, KeyFileError, Keyring, KitHistory, ListedLocation, RebuildKit, Store,
 };
 use bucket::{Bucket, Credentials, StoreError};
 use spec::StoreUrl;
 
 use crate::{
     catalog::{
-        discover::ClusterBackups,
+        discover::{ClusterBackups, catalog_of},
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose_and_read,
         },
@@ -193,7 +192,7 @@ impl RebuildSource {
         }
         let store = listed.store.clone();
         let backups = ClusterBackups {
-            catalog: Catalog::new(vec![listed]),
+            catalog: catalog_of(vec![listed], environment),
             clock_warnings: Vec::new(),
             of_other_clusters: listings,
             keep_deltas: None,

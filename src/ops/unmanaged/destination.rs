@@ -100,8 +100,10 @@ impl WriterState {
         scratch: &Path,
         environment: &Environment,
     ) -> io::Result<Manifest> {
+        let store = &store.clone().with_meter(&environment.meter);
         let staging = Store::new(environment.disk.clone(), scratch, &self.name, &self.uuid)
-            .with_keyring(store.keyring().clone());
+            .with_keyring(store.keyring().clone())
+            .with_meter(&environment.meter);
         let local = if store.is_local() { store } else { &staging };
         // This removes the files of an earlier attempt, before the space check.
         local.begin(draft.id, &self.name)?;

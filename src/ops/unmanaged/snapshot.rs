@@ -4,7 +4,7 @@ use std::path::Path;
 
 use backup::{BackupId, Content, KeysHash, Manifest, SnapshotFacts, UnmanagedCluster, UsageQuery};
 use client::KvHash;
-use disk::{Disk, Open};
+use disk::Open;
 use futures::future::join_all;
 
 use crate::{
@@ -39,13 +39,19 @@ pub async fn usage(
         block_on(Box::pin(async {
             let view = ClusterView::survey(&options).await?;
             let (facts, _) =
-                from_any(&view, async |source| receive(source, disk, &path).await).await?.0;
+                from_any(&view, async |source| receive(source, environment, &path).await).await?.0;
             // The open file outlasts its directory.
             Ok((disk.open(&path, Open::Read)?, facts, largest_database(&view).await))
         }))
     };
-    let (file, facts, database) =
-        private_dir::run(&std::env::temp_dir(), "download", environment, download).await?;
+    let parent = std::env::temp_dir();
+    let download = private_dir::run(&parent, "download", environment, download);
+    let (file, facts, database) = crate::reporter::polling(
+        &environment.meter,
+        |it| reporter.update(&|| it.to_owned()),
+        download,
+    )
+    .await?;
     let scratch = read_keys::scratch(None, file.len()?, environment)?;
     let mut report = measure_snapshot(
         file,
@@ -153,13 +159,24 @@ async fn from_any<T>(
 
 async fn receive(
     source: &MemberAnswer,
-    disk: &dyn Disk,
+    environment: &Environment,
     path: &Path,
 ) -> Result<(SnapshotFacts, Content), Failure> {
+    let (disk, meter) = (&*environment.disk, &environment.meter);
     let file = disk.open(path, Open::Create)?;
     file.set_len(0)?;
     backup::require_free_space(disk, path.parent().unwrap_or(path), source.status.db_bytes)?;
-    source.reader.snapshot(&*file).await.map_err(|error| {
+    let (mut download, total) = (Box::pin(source.reader.snapshot(&*file)), source.status.db_bytes);
+    let received = loop {
+        meter.set("receiving", file.len()?, total);
+        if let Ok(result) =
+            tokio::time::timeout(crate::reporter::POLL_INTERVAL, &mut download).await
+        {
+            break result;
+        }
+    };
+    meter.add(total);
+    received.map_err(|error| {
         let rejection = match &error {
             SnapshotError::Client(error) => login_problem(error),
             SnapshotError::Stream(message) => missing_role(message),
@@ -178,7 +195,7 @@ async fn take_from(
     environment: &Environment,
 ) -> Result<(Manifest, Option<String>), Failure> {
     let at_s = base::unix_ms(environment.clock.wall()) / 1000;
-    let (facts, snapshot) = receive(source, &*environment.disk, path).await?;
+    let (facts, snapshot) = receive(source, environment, path).await?;
     let (reader, revision) = (&source.reader, facts.revision);
     let (keys, hash) = tokio::join!(reader.count_keys(revision), reader.hash(revision));
     let node = view.name_of(source.status.member);

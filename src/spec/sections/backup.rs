@@ -59,6 +59,7 @@ pub(crate) fn read(
         verify: section.switch("verify").is_none_or(|on| *on.value),
         scratch: scratch.clone().map(|scratch| scratch.value),
         rate: whole("max-bytes-per-second"),
+        copy_rate: whole("max-copy-bytes-per-second"),
         deltas: section
             .switch("deltas")
             .is_none_or(|on| *on.value)

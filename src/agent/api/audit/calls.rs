@@ -85,6 +85,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("ListBackups", "backup-list", Unrecorded),
     // These only bring the agent's routine work forward.
     ("RecordDeltas", "record-deltas", Unrecorded),
+    ("DescribeDeltas", "describe-deltas", Unrecorded),
     ("CheckBackups", "check-backups", Unrecorded),
 ];
 

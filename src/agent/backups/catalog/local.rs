@@ -1,5 +1,5 @@
-//! Lists and reads the directories of this host, and the object stores as this host reaches them. Nothing here needs write access, a key
-//! or a running cluster.
+//! Lists and reads the directories of this host, and the object stores as this host reaches them. Nothing here needs write access or a
+//! running cluster. Only describing deltas needs a key.
 
 use std::{
     io::{self, ErrorKind},
@@ -7,16 +7,23 @@ use std::{
     time::Duration,
 };
 
-use backup::{ListedLocation, Store, stores_at, stores_in};
+use backup::{
+    DIGEST_VERSION, ListedLocation, RevisionRange, Store, TimeSpan, stores_at, stores_in,
+};
 use bytes::Bytes;
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 use tonic::Status;
-use wire::agentpb::{BackupDirectories, ReadBackupFileRequest, StoreListing};
+use wire::agentpb::{
+    BackupDirectories, DescribeDeltasRequest, DescribeDeltasResponse, ReadBackupFileRequest,
+    StoreListing,
+    describe_deltas_request::{Range, Subject},
+    describe_deltas_response::Span,
+};
 
 use crate::{
     backups::{
-        dirs::{CHECK_MAX, in_dir},
+        dirs::{CHECK_MAX, in_dir, keyring},
         error::BackupError,
         remote,
     },
@@ -178,6 +185,40 @@ pub(super) async fn read(
         // Only this file is affected.
         _ => Status::failed_precondition(error.to_string()),
     })
+}
+
+/// Computes a digest or the times of deltas. The location must be one that [`list`] could return.
+pub(super) async fn describe_deltas(
+    cluster: &AgentContext,
+    request: DescribeDeltasRequest,
+) -> Result<DescribeDeltasResponse, Status> {
+    let DescribeDeltasRequest { location, directories, subject, .. } = request;
+    let (mut store, to) = find(cluster, &location, directories.as_ref()).await?;
+    if let Some(desired) = Scope::of(cluster, None).and_then(|scope| scope.desired) {
+        store = store.with_keyring(keyring(cluster, &desired).await?);
+    }
+    let host = cluster.host.clone();
+    // These long reads have their own slots, so that they cannot make the directory look hung.
+    let slots = store.dir().join("*.delta.*");
+    let described = in_dir(cluster, &slots, READ_MAX, move || {
+        host.desired.permits_backup(&to).map_err(io::Error::other)?;
+        let mut response = DescribeDeltasResponse::default();
+        match subject {
+            Some(Subject::DigestOf(Range { version: DIGEST_VERSION, epoch, after, until })) => {
+                let digest = store.digest(RevisionRange { epoch, after, until })?;
+                response.digest = digest.into_iter().flatten().collect();
+            }
+            Some(Subject::TimesOf(name)) => {
+                let spans = name.parse().ok().and_then(|id| store.time_spans(id).ok());
+                for TimeSpan { first, last, since_ms, at_ms } in spans.unwrap_or_default() {
+                    response.times.push(Span { first, last, since_ms, at_ms });
+                }
+            }
+            _ => return Ok(None),
+        }
+        Ok(Some(response))
+    });
+    described.await?.ok_or_else(|| Status::unimplemented("unknown subject or digest version"))
 }
 
 /// The store at a location, and the entry of `[backup] to` that contains it.

@@ -3,25 +3,35 @@
 use std::{
     collections::BTreeMap,
     io::{self, ErrorKind},
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     time::Duration,
 };
 
-use backup::{Inventory, ListedLocation, RemoteFiles, Store};
+use backup::{
+    DIGEST_VERSION, DeltaId, Digest, Inventory, ListedLocation, RemoteFiles, RevisionRange, Store,
+    TimeSpan,
+};
 use bucket::{Refusal, StoreError};
 use bytes::Bytes;
 use disk::Disk;
 use tokio::runtime::Handle;
 use tonic::{Code, Response, Status, transport::Channel};
 use wire::agentpb::{
-    BackupDirectories, BackupLocation, ListBackupsRequest, ReadBackupFileRequest, StoreListing,
+    BackupDirectories, BackupLocation, DescribeDeltasRequest, DescribeDeltasResponse,
+    ListBackupsRequest, ReadBackupFileRequest, StoreListing,
     agent_client::AgentClient,
+    describe_deltas_request::{Range, Subject},
+    describe_deltas_response::Span,
 };
 
-use crate::group::connection;
+use crate::{backups::pace::Pace, group::connection};
 
-/// The longest wait for one piece of a file.
-const CALL_MAX: Duration = Duration::from_secs(90);
+/// The longest wait for one piece of a file, which shares the link with others.
+const CALL_MAX: Duration = Duration::from_secs(180);
 
 /// One location that an agent has listed. Its calls block, so they must not be made on the thread that drives the connection.
 #[derive(Debug)]
@@ -35,6 +45,9 @@ pub struct AgentFiles {
     is_store: bool,
     /// For an agent that has no spec.
     directories: Option<BackupDirectories>,
+    /// Cleared once `DescribeDeltas` has failed, as it does with an older agent.
+    describes: AtomicBool,
+    pace: Arc<Pace>,
 }
 
 impl AgentFiles {
@@ -49,10 +62,48 @@ impl AgentFiles {
         listed: &BackupLocation,
         directories: Option<BackupDirectories>,
     ) -> Result<ListedLocation, serde_json::Error> {
+        Self::paced(agent, runtime, disk, listed, directories, None)
+    }
+
+    /// Like [`Self::source`], with a limit in bytes per second.
+    pub(super) fn paced(
+        agent: AgentClient<Channel>,
+        runtime: Handle,
+        disk: Arc<dyn Disk>,
+        listed: &BackupLocation,
+        directories: Option<BackupDirectories>,
+        rate: Option<u64>,
+    ) -> Result<ListedLocation, serde_json::Error> {
         let BackupLocation { host, location, is_store, inventory } = listed.clone();
         let inventory = serde_json::from_str(&inventory)?;
-        let files = Arc::new(Self { agent, runtime, host, location, is_store, directories });
+        let (describes, pace) = (AtomicBool::new(!is_store), Arc::new(Pace::new(rate)));
+        let files = Arc::new(Self {
+            agent,
+            runtime,
+            host,
+            location,
+            is_store,
+            directories,
+            describes,
+            pace,
+        });
         Ok(ListedLocation { store: Store::through_agent(disk, &listed.location, files), inventory })
+    }
+
+    /// Errors are left to the download that follows.
+    fn describe(&self, subject: Subject) -> Option<DescribeDeltasResponse> {
+        if !self.describes.load(Ordering::Relaxed) {
+            return None;
+        }
+        let request = DescribeDeltasRequest {
+            host: self.host.clone(),
+            location: self.location.clone(),
+            directories: self.directories.clone(),
+            subject: Some(subject),
+        };
+        let mut agent = self.agent.clone();
+        let response = self.call(async move { agent.describe_deltas(request).await });
+        response.inspect_err(|_| self.describes.store(false, Ordering::Relaxed)).ok()
     }
 
     fn call<T: Send + 'static>(
@@ -81,6 +132,10 @@ impl RemoteFiles for AgentFiles {
         Some(&*self.host).filter(|host| !self.is_store && !host.is_empty())
     }
 
+    fn is_object_store(&self) -> bool {
+        self.is_store
+    }
+
     fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>> {
         let stores = if self.is_store { StoreListing::Fresh } else { StoreListing::Omitted };
         let request = ListBackupsRequest {
@@ -105,7 +160,24 @@ impl RemoteFiles for AgentFiles {
             offset,
             directories: self.directories.clone(),
         };
-        let mut agent = self.agent.clone();
-        Ok(self.call(async move { agent.read_backup_file(request).await })?.content)
+        let (mut agent, pace) = (self.agent.clone(), self.pace.clone());
+        let read = self.call(async move {
+            let response = agent.read_backup_file(request).await?;
+            pace.admit(response.get_ref().content.len()).await;
+            Ok(response)
+        });
+        Ok(read?.content)
+    }
+
+    fn digest(&self, RevisionRange { epoch, after, until }: RevisionRange) -> Option<Digest> {
+        let range = Range { version: DIGEST_VERSION, epoch, after, until };
+        self.describe(Subject::DigestOf(range))?.digest[..].try_into().ok()
+    }
+
+    fn time_spans(&self, id: DeltaId) -> Option<Vec<TimeSpan>> {
+        let times = self.describe(Subject::TimesOf(id.to_string()))?.times;
+        let span =
+            |Span { first, last, since_ms, at_ms }| TimeSpan { first, last, since_ms, at_ms };
+        (!times.is_empty()).then(|| times.into_iter().map(span).collect())
     }
 }

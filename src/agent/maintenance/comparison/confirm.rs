@@ -3,7 +3,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use backup::Manifest;
+use backup::{KeysHash, Manifest};
 use control::ControlState;
 use plan::{HashResponse, HashVerdict};
 
@@ -32,7 +32,8 @@ pub(crate) struct NotTheMajority {
     answers: String,
 }
 
-/// The value of [`Manifest::confirmed_by`] for a snapshot that `node` sent at `revision`.
+/// The value of [`Manifest::confirmed_by`] for a snapshot that `node` sent at `revision`. Sets
+/// `hash` if the node's answer can also serve as [`Manifest::hash`].
 ///
 /// # Errors
 /// A majority agrees without this node.
@@ -40,6 +41,7 @@ pub(crate) async fn confirm_source(
     cluster: &AgentContext,
     node: &str,
     revision: i64,
+    hash: &mut Option<KeysHash>,
 ) -> Result<Vec<String>, NotTheMajority> {
     let Ok(Some(spec)) = cluster.spec() else { return Ok(Vec::new()) };
     let mut outcome = Ok(Vec::new());
@@ -52,6 +54,12 @@ pub(crate) async fn confirm_source(
         // A long transfer may end after its revision was compacted. The members are then compared as they are now.
         let revision = Some(revision).filter(|_| attempt % 2 == 0);
         let comparison = voters.compare(cluster, Scope::Confirm { node, revision }).await;
+        // A digest does not distinguish a compaction at revision 0 from none.
+        if let Some(HashResponse::Hash(own)) = comparison.answers.get(node)
+            && revision.is_some_and(|revision| (1..revision).contains(&own.compacted))
+        {
+            hash.get_or_insert(KeysHash { hash: own.hash, compact_revision: own.compacted });
+        }
         outcome = confirmations(node, &comparison);
         if comparison.verdict.has_disagreement() {
             cluster.comparison.is_requested.store(true, Ordering::Relaxed);

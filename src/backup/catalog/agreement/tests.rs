@@ -1,5 +1,7 @@
 //! Hosts record one history, except that a corrupt member has written another value at one revision.
 
+mod traffic;
+
 use std::{path::Path, sync::Arc};
 
 use disk::{Disk as _, RealDisk, sim::SimDisk};

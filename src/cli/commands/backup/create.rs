@@ -110,7 +110,7 @@ pub(super) async fn run(
     if output == Output::Text {
         ui.line("Taking a snapshot and restoring it as a test ...");
     }
-    let created = create(request, environment).await?;
+    let created = ui.watch(&environment.meter, output, create(request, environment)).await?;
     if output == Output::Json {
         ui.json(&created)?;
     } else {

@@ -125,7 +125,9 @@ pub(crate) async fn diff(
     let spec = spec_of(&arguments.source).await.ok();
     // Ask before the listing, which has the agent store all earlier writes.
     let running = Box::pin(running_cluster(arguments, spec.as_ref())).await;
-    let cluster_backups = list_cluster_backups(&arguments.source, environment, reporter).await?;
+    let mut cluster_backups =
+        list_cluster_backups(&arguments.source, environment, reporter).await?;
+    cluster_backups.catalog.spare_object_stores();
     let mut comparison = Comparison::locate(arguments, &cluster_backups, environment.clock.wall())?;
     let Comparison { since, until, prefix, starts_later, .. } = &mut comparison;
     let scratch = read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
@@ -251,26 +253,33 @@ impl<'a> Comparison<'a> {
         let window = Window { epoch: self.until.epoch, after, until, prefix: self.prefix };
         let (mut recent, mut omitted, mut table) =
             (VecDeque::new(), 0, print::Timeline::up_to(until));
-        if !self.arguments.all {
-            reporter.step("Reading revisions".to_owned());
-        }
-        self.cluster_backups.catalog.activity(window, &mut |entry| {
-            match &entry {
+        let catalog = &self.cluster_backups.catalog;
+        let mut observe = |entry: &Activity| {
+            match entry {
                 Activity::Revision(revision) => history.deletions.observe(revision),
                 Activity::Gap { .. } => history.gaps += 1,
             }
-            if self.arguments.all {
-                return table.entry(&entry, reporter);
-            }
-            recent.push_back(entry);
-            // Gaps are always shown.
-            let is_revision = |entry: &Activity| matches!(entry, Activity::Revision(_));
-            if recent.len() > RECENT_REVISIONS + history.gaps {
-                recent.iter().position(is_revision).and_then(|oldest| recent.remove(oldest));
-                omitted += 1;
-                reporter.update(&|| format!("{omitted} revisions"));
-            }
-        });
+            history.gaps
+        };
+        if self.arguments.all {
+            catalog.activity(window, &mut |entry| {
+                observe(&entry);
+                table.entry(&entry, reporter);
+            });
+        } else {
+            let mut keep = |entry| {
+                // Gaps are always shown.
+                let limit = RECENT_REVISIONS + observe(&entry);
+                recent.push_back(entry);
+                let is_revision = |entry: &Activity| matches!(entry, Activity::Revision(_));
+                if recent.len() > limit {
+                    recent.iter().position(is_revision).and_then(|oldest| recent.remove(oldest));
+                    omitted += 1;
+                }
+            };
+            reporter.step("Reading revisions".to_owned());
+            reporter.metered(catalog.meter(), |_| catalog.activity(window, &mut keep));
+        }
         recent.iter().for_each(|entry| table.entry(entry, reporter));
         print::omitted(omitted, reporter);
         history

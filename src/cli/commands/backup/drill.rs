@@ -57,7 +57,8 @@ pub(super) async fn run(
     if output == Output::Text {
         ui.line("Restoring the latest state into a temporary member ...");
     }
-    let (report, status) = ops::drill::drill(request, environment).await;
+    let (report, status) =
+        ui.watch(&environment.meter, output, ops::drill::drill(request, environment)).await;
     if output == Output::Json {
         ui.line(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
     } else {
@@ -76,7 +77,9 @@ pub(super) async fn of_snapshot(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let report = ops::drill::verify_snapshot(path, environment).await?;
+    let report = ui
+        .watch(&environment.meter, output, ops::drill::verify_snapshot(path, environment))
+        .await?;
     if output == Output::Json {
         return ui.json(&report).map(|()| Outcome::Done);
     }

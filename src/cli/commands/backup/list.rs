@@ -7,7 +7,7 @@ use base::{VerificationLevel, shown_bytes};
 use clap::Args;
 use ops::{
     catalog::{
-        discover::listed,
+        discover::{catalog_of, listed},
         restore_point::{fault_lines, missing_key},
     },
     environment::Environment,
@@ -74,9 +74,11 @@ pub(super) async fn list(
         let key = (listing.is_earlier(source), source.store.directory_name());
         clusters.entry(key).or_default().push(source.clone());
     }
-    let catalogs: Vec<Catalog> = clusters.into_values().map(Catalog::new).collect();
+    let catalogs: Vec<Catalog> =
+        clusters.into_values().map(|it| catalog_of(it, environment)).collect();
     if list.read_data {
-        catalogs.iter().for_each(Catalog::check_all);
+        ui.quiet_step("Reading all files")
+            .metered(&environment.meter, |_| catalogs.iter().for_each(Catalog::check_all));
         catalogs.iter().find_map(missing_key).map_or(Ok(()), Err)?;
     }
     if list.output == Output::Json {
