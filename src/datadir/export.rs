@@ -47,6 +47,36 @@ pub fn to_file(disk: &dyn Disk, view: &View, path: &Path) -> Result<(), BoltErro
     begin_file(disk, view, path)?.finish().map(|_layout| ())
 }
 
+/// Like [`to_file`], with the key space of the bbolt file `source`, followed by the later rows of `view`.
+///
+/// # Errors
+/// `Write` if the disk fails, or `Read` if the store or the source cannot be read.
+pub fn to_file_with_keys_of(
+    disk: &dyn Disk,
+    source: &Path,
+    view: &View,
+    path: &Path,
+) -> Result<(), BoltError> {
+    let (source, mut writer) = (bolt::Reader::open(disk, source)?, Writer::create(disk, path)?);
+    fill_from(&mut writer, |bucket, visit| {
+        let (mut last, mut flow) = (Vec::new(), ControlFlow::Continue(()));
+        if bucket == Bucket::Key {
+            let copied = source.scan(bucket.name().as_bytes(), &mut |key, row| {
+                key.clone_into(&mut last);
+                flow = visit(key, row);
+                flow
+            });
+            copied.map_err(io::Error::other)?;
+        }
+        if flow.is_break() {
+            return Ok(());
+        }
+        let from = if last.is_empty() { Bound::Unbounded } else { Bound::Excluded(&last[..]) };
+        view.scan(bucket, from, Bound::Unbounded, visit).map_err(io::Error::other)
+    })?;
+    writer.finish().map(|_layout| ())
+}
+
 /// Like [`to_file`], but leaves the file open for further buckets.
 pub(crate) fn begin_file(disk: &dyn Disk, view: &View, path: &Path) -> Result<Writer, BoltError> {
     let mut writer = Writer::create(disk, path)?;

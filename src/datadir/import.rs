@@ -27,7 +27,7 @@ pub fn import_snapshot_db(
     store: &Path,
     options: Options,
 ) -> Result<(), StateError> {
-    import(disk, bolt_file, store, options, |_, _| Ok(()))?.finish(index)
+    import(disk, bolt_file, store, options, |_, _| Ok(true))?.finish(index)
 }
 
 /// Like [`import_snapshot_db`], but also validates every row of the key space as a start would.
@@ -42,25 +42,60 @@ pub fn import_checked(
     options: Options,
 ) -> Result<i64, StateError> {
     let mut last = 0;
-    let check = |key: &[u8], row: &[u8]| state::check_key_row(key, row).map(|it| last = it);
+    let check = |key: &[u8], row: &[u8]| {
+        state::check_key_row(key, row).map(|it| {
+            last = it;
+            true
+        })
+    };
     import(disk, bolt_file, store, options, check)?.finish(0)?;
     Ok(last)
 }
 
+/// Like [`import_checked`], but stores only the last row of the key space, which determines its
+/// revision. [`crate::export::to_file_with_keys_of`] adds the others.
+///
+/// # Errors
+/// If the file is damaged or the disk fails.
+pub fn import_without_keys(
+    disk: &Arc<dyn Disk>,
+    bolt_file: &Path,
+    store: &Path,
+    options: Options,
+) -> Result<i64, StateError> {
+    let (mut last, mut last_key, mut last_row) = (None, Vec::new(), Vec::new());
+    let check = |key: &[u8], row: &[u8]| {
+        last = Some(state::check_key_row(key, row)?);
+        key.clone_into(&mut last_key);
+        row.clone_into(&mut last_row);
+        Ok(false)
+    };
+    import(disk, bolt_file, store, options.clone(), check)?.finish(0)?;
+    let Some(last) = last else { return Ok(0) };
+    let (backend, mut batch) =
+        (Backend::open(Arc::clone(disk), store, options)?, WriteBatch::default());
+    batch.put(Bucket::Key, last_key, last_row);
+    backend.write(batch)?;
+    backend.close()?;
+    Ok(last)
+}
+
+/// `check_key` decides whether a row of the key space is stored.
 fn import<'a>(
     disk: &'a Arc<dyn Disk>,
     file: &Path,
     store: &'a Path,
     options: Options,
-    mut check_key: impl FnMut(&[u8], &[u8]) -> Result<(), StateError>,
+    mut check_key: impl FnMut(&[u8], &[u8]) -> Result<bool, StateError>,
 ) -> Result<NewStore<'a>, StateError> {
     let source = Source::open(&**disk, file)?;
     let mut new = NewStore::create(disk, store, options)?;
     for bucket in Bucket::ALL {
         let mut result = Ok(());
         source.scan(bucket, &mut |key, value| {
-            let checked = if bucket == Bucket::Key { check_key(key, value) } else { Ok(()) };
-            result = checked.and_then(|()| new.put(bucket, key, value));
+            let checked = if bucket == Bucket::Key { check_key(key, value) } else { Ok(true) };
+            result =
+                checked.and_then(|keeps| if keeps { new.put(bucket, key, value) } else { Ok(()) });
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         result?;

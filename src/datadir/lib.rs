@@ -23,7 +23,8 @@ pub mod v2_keys;
 
 pub use self::{
     import::{
-        import_checked, import_snapshot_db, install_store, is_store, received_index, replace_failed,
+        import_checked, import_snapshot_db, import_without_keys, install_store, is_store,
+        received_index, replace_failed,
     },
     layout::{GUARD, Layout, UNFINISHED},
 };

@@ -41,7 +41,7 @@ use wire::{
 };
 
 pub use self::alarms::Alarms;
-use self::{owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
+use self::{file::Import, owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
 pub use self::{source::RestoreSource, stock::StockVersion};
 use crate::{
     config::Config,
@@ -205,13 +205,11 @@ impl Work<'_> {
         // For stock etcd the store is temporary.
         options.sync &= stock.is_none();
         let store = &self.at.store;
-        let (imported, v2_keys) = source.import(
-            self.disk,
-            store,
-            options.clone(),
-            self.cache,
-            desired.discard_v2_keys,
-        )?;
+        // The keys then go straight from a snapshot to the database, which saves a copy of them.
+        let keys = source.snapshot(&**self.disk).filter(|_| stock.is_some());
+        let mode = if keys.is_some() { Import::WithoutKeys } else { Import::Whole(self.cache) };
+        let (imported, v2_keys) =
+            source.import(self.disk, store, options.clone(), mode, desired.discard_v2_keys)?;
         self.disk.sync_dir(&self.at.kv).map_err(disk_error("sync", &self.at.kv))?;
         let v2_note = v2_keys::check(&v2_keys, desired)?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
@@ -258,7 +256,7 @@ impl Work<'_> {
         let v2 = v2_keys::add(machine.v2_snapshot()?, &v2_keys, revision, desired)?;
         drop(machine);
         match stock {
-            Some(stock) => stock.convert(&**self.disk, &backend, self.at)?,
+            Some(stock) => stock.convert(&**self.disk, &backend, keys, self.at)?,
             None => backend.close().map_err(StateError::from)?,
         }
         Ok((Snapshot { data: Some(v2.into()), metadata }, revision, notes))

@@ -62,7 +62,7 @@ Usage:
   --import-cache FILE
     Share one import between restores of the same backup on this machine, which may run concurrently. The first one writes
     FILE, which is as large as the store, and the others copy it. Delete FILE afterwards. The flag has no effect if FILE
-    cannot be written, if SOURCE is a directory, or with --skip-hash-check.
+    cannot be written, if SOURCE is a directory, or with --skip-hash-check or --for-etcd.
   --unsafe-no-fsync
     Do not sync the store and the log. Use it only for a test member: a crash of this machine may damage the directory.
 
@@ -227,7 +227,9 @@ impl Arguments {
         };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let like = self.store_format_of.as_ref().map(|dir| Layout::new(dir, dir).store);
-        config.settings.backend.format = like.and_then(|store| backend::format_of(&*disk, &store));
+        // A commit of the running member can make one read fail.
+        let format_of = |store: PathBuf| (0..10).find_map(|_| backend::format_of(&*disk, &store));
+        config.settings.backend.format = like.and_then(format_of);
         let path = self.source.clone().unwrap_or_default();
         let source = match (disk.list(&path).is_ok(), &self.source_wal) {
             (true, Some(wal)) => RestoreSource::Member(Layout::new(&path, wal)),

@@ -9,7 +9,7 @@ use base::{ErrorChain, limits::scan_time};
 use datadir::{
     GUARD,
     import_cache::{self, Lookup, SnapshotHash},
-    import_checked,
+    import_checked, import_without_keys,
 };
 use disk::{Disk, Open};
 
@@ -59,17 +59,30 @@ pub(super) fn trailer(
     Ok(Some(trailer))
 }
 
-/// Builds `store` from the file or from `cache`, while another thread verifies the file's checksum.
+/// How much of a file goes into the store.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Import<'a> {
+    /// With the path of `--import-cache`.
+    Whole(Option<&'a Path>),
+    WithoutKeys,
+}
+
+/// Builds `store` from the file or from the cache, while another thread verifies the file's checksum.
 /// Returns the revision of the last row.
 pub(super) fn import(
     disk: &Arc<dyn Disk>,
     path: &Path,
     trailer: Option<Trailer>,
-    cache: Option<&Path>,
+    mode: Import<'_>,
     store: &Path,
     options: Options,
 ) -> Result<i64, RestoreError> {
-    let Some(trailer) = trailer else { return Ok(import_checked(disk, path, store, options)?) };
+    let cache = if let Import::Whole(cache) = mode { cache } else { None };
+    let load = |options| match mode {
+        Import::Whole(_) => import_checked(disk, path, store, options),
+        Import::WithoutKeys => import_without_keys(disk, path, store, options),
+    };
+    let Some(trailer) = trailer else { return Ok(load(options)?) };
     let check = || verify(&**disk, path, trailer);
     thread::scope(|scope| {
         let checker = thread::Builder::new().name("verify".to_owned()).spawn_scoped(scope, check);
@@ -83,7 +96,7 @@ pub(super) fn import(
         let imported = match found {
             // The restore's own commits sync the copy.
             Lookup::Copied { revision } => Ok(revision),
-            Lookup::Vacant(_) | Lookup::Unusable => import_checked(disk, path, store, options),
+            Lookup::Vacant(_) | Lookup::Unusable => load(options),
         };
         // A wrong checksum explains any error of the import.
         match checker {

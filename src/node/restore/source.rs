@@ -74,6 +74,14 @@ fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError>
 }
 
 impl Checked<'_> {
+    /// The source, if it is a bbolt file.
+    pub(super) fn snapshot(&self, disk: &dyn Disk) -> Option<&Path> {
+        match self {
+            Self::Backup(path, _) if !datadir::is_store(disk, path) => Some(path),
+            _ => None,
+        }
+    }
+
     /// Builds a store from the source, and validates its key space. Returns the revision that its
     /// rows reach, and the keys of API v2.
     pub(super) fn import(
@@ -81,12 +89,12 @@ impl Checked<'_> {
         disk: &Arc<dyn Disk>,
         store: &Path,
         options: Options,
-        cache: Option<&Path>,
+        mode: file::Import<'_>,
         discards_v2_keys: bool,
     ) -> Result<(i64, V2Keys), RestoreError> {
         Ok(match self {
             Self::Backup(path, trailer) => {
-                let revision = file::import(disk, path, *trailer, cache, store, options)?;
+                let revision = file::import(disk, path, *trailer, mode, store, options)?;
                 (revision, v2_keys::in_snapshot(&**disk, path)?.unwrap_or_default())
             }
             Self::Etcdctl(layout) => {

@@ -4,7 +4,7 @@
 //! The log and the `.snap` file are the same as for `etcd-node`. Keys, leases, users and alarms have
 //! one format from 3.3 to 3.7, so only the rows that describe the log and the versions differ.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, path::Path, str::FromStr};
 
 use backend::{Backend, Bucket, WriteBatch};
 use base::versions::Release;
@@ -58,14 +58,21 @@ impl StockVersion {
     }
 
     /// Writes the content of `backend` to `member/snap/db`, and removes the backend's own file.
+    /// `keys` is the snapshot whose key space the backend lacks.
     pub(super) fn convert(
         self,
         disk: &dyn Disk,
         backend: &Backend,
+        keys: Option<&Path>,
         at: &Layout,
     ) -> Result<(), RestoreError> {
         backend.write(self.rows()).and_then(|()| backend.flush()).map_err(StateError::from)?;
-        export::to_file(disk, &backend.view().map_err(StateError::from)?, &at.guard)?;
+        let view = backend.view().map_err(StateError::from)?;
+        match keys {
+            Some(keys) => export::to_file_with_keys_of(disk, keys, &view, &at.guard)?,
+            None => export::to_file(disk, &view, &at.guard)?,
+        }
+        drop(view);
         backend.close().map_err(StateError::from)?;
         let synced = disk.open(&at.guard, Open::Write).and_then(|file| file.sync());
         synced.map_err(disk_error("sync", &at.guard))?;
