@@ -28,12 +28,13 @@ use crate::{
     usage,
 };
 
-const COLUMNS: [&str; 10] = [
+const COLUMNS: [&str; 11] = [
     "Time, s",
     "Longest pause, s",
     "Hosts' CPU, s",
     "Workstation's CPU, s",
     "Extra disk on a host, MB",
+    "Of that, until the longest pause ends, MB",
     "Extra disk on the workstation, MB",
     "Between hosts, MB",
     "Workstation's link, MB",
@@ -107,14 +108,20 @@ impl<'a> Meter<'a> {
         drop(running);
 
         let peaks = joined(peaks)?;
-        let pause = self.puts.lock().windows(2).map(|pair| pair[1] - pair[0]).max();
+        let pause = self.puts.lock().windows(2).map(|pair| (pair[1] - pair[0], pair[1])).max();
+        let (pause, resumed) = pause.unwrap_or((Duration::ZERO, start));
         let times = [
             time,
-            pause.unwrap_or_default(),
+            pause,
             after.hosts_cpu.saturating_sub(before.hosts_cpu),
             after.workstation_cpu - before.workstation_cpu,
         ];
-        let space = [peaks[1..].iter().copied().max().unwrap_or(0), peaks[0]];
+        let peak = |disks: &[Peaks], until| {
+            let earlier = disks.iter().flatten().filter(|(at, _)| *at <= until);
+            earlier.map(|(_, bytes)| *bytes).max().unwrap_or(0)
+        };
+        let ((workstation, hosts), now) = (peaks.split_at(1), Instant::now());
+        let space = [peak(hosts, now), peak(hosts, resumed), peak(workstation, now)];
         let megabytes = space.into_iter().chain(bytes).map(|bytes| bytes as f64 / 1e6);
         let figures = times.iter().map(Duration::as_secs_f64).chain(megabytes);
         let mut cells: Vec<String> = figures.map(|figure| format!("{figure:.1}")).collect();
@@ -183,13 +190,19 @@ fn cpu_during_quiet() -> Result<Duration> {
     Ok(hosts_cpu()?.saturating_sub(before))
 }
 
-/// The largest drop in each disk's free space until `running` is dropped.
-fn peak_extra_bytes(disks: &[PathBuf], running: &Weak<()>) -> Result<Vec<u64>> {
+/// Each new maximum, with its time.
+type Peaks = Vec<(Instant, u64)>;
+
+/// The largest drops in each disk's free space until `running` is dropped.
+fn peak_extra_bytes(disks: &[PathBuf], running: &Weak<()>) -> Result<Vec<Peaks>> {
     let before = disks.iter().map(|disk| mount::free_bytes(disk)).collect::<Result<Vec<_>>>()?;
-    let mut peaks = vec![0; disks.len()];
+    let mut peaks = vec![Peaks::new(); disks.len()];
     while running.strong_count() > 0 {
         for (at, disk) in disks.iter().enumerate() {
-            peaks[at] = before[at].saturating_sub(mount::free_bytes(disk)?).max(peaks[at]);
+            let extra = before[at].saturating_sub(mount::free_bytes(disk)?);
+            if peaks[at].last().is_none_or(|(_, peak)| extra > *peak) {
+                peaks[at].push((Instant::now(), extra));
+            }
         }
         thread::sleep(DISK_INTERVAL);
     }
