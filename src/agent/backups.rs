@@ -73,7 +73,7 @@ pub(crate) use inspect::{check_files, inspect};
 pub(crate) use repair::Repair;
 pub(crate) use retention_change::retention_risks;
 pub(crate) use space::SpaceBudget;
-pub(crate) use stage::stage;
+pub(crate) use stage::{BUILT, remove_built, stage};
 pub(crate) use take::BackupKind;
 pub(crate) use upload::Uploads;
 

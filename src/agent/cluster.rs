@@ -67,6 +67,8 @@ pub(crate) struct AgentContext {
     interrupted: AtomicU64,
     pub(crate) learners: Learners,
     pub(crate) clocks: Clocks,
+    /// Held while this agent leads the preparation of a restore.
+    pub(crate) preparing: tokio::sync::Mutex<()>,
     pub(crate) links: Mutex<PeerLinks>,
     pub(crate) backups: Backups,
     pub(crate) space: Space,
@@ -107,6 +109,7 @@ impl AgentContext {
             interrupted: AtomicU64::new(0),
             learners: Learners::default(),
             clocks: Clocks::default(),
+            preparing: tokio::sync::Mutex::default(),
             links: Mutex::default(),
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),

@@ -253,11 +253,7 @@ impl OtherHosts for AgentGroup {
         let begin = async move {
             let target = Target { host: &host, address: &address };
             let chunks = self.peers.image(target, request).await?;
-            let parts = chunks.map(|chunk| match chunk {
-                Ok(chunk) => Ok(chunk.content),
-                Err(status) => Err(status.message().into()),
-            });
-            Ok(parts.boxed())
+            Ok(chunks.map(|chunk| chunk.map_err(|status| status.message().into())).boxed())
         };
         begin.boxed()
     }

@@ -75,7 +75,7 @@ pub use escape::escape_controls;
 pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use group_membership::catch_up::STATE_IS_BEHIND;
 pub use hosts::observe_left_behind;
-pub use recovery::view::LossView;
+pub use recovery::{snapshot::SnapshotRecipe, view::LossView};
 pub use requests::drain::{DRAIN_INTERRUPTS, DRAIN_INTERRUPTS_CODE};
 pub use requests::protection::{REVIEWED, review};
 pub use run::{AgentOptions, run, stop_nodes};

@@ -36,6 +36,9 @@ pub(crate) const FORWARDED: &str = "etcd-manager-passed-on";
 /// `1` and disconnect instead.
 pub(crate) const REPORTS_INTERRUPTS: &str = "2";
 
+/// The code of the lines that report the preparation of a restore.
+pub(crate) const PREPARING: &str = "preparing";
+
 /// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
@@ -126,6 +129,14 @@ impl ProgressSender {
         tracing::debug!("{text}");
         if let Some(listener) = &self.listener {
             drop(listener.try_send(self.line(Kind::Waiting, text)));
+        }
+    }
+
+    /// Like [`Self::waiting`], for time that does not count towards the request's limit.
+    pub(crate) fn preparing(&self, text: String) {
+        if let Some(listener) = &self.listener {
+            let code = PREPARING.to_owned();
+            drop(listener.try_send(Progress { code, ..self.line(Kind::Waiting, text) }));
         }
     }
 

@@ -12,11 +12,13 @@ pub(crate) mod error;
 mod follow;
 mod liveness;
 pub(crate) mod outcome;
+pub(crate) mod preparation;
 pub(crate) mod preview;
 mod records;
 mod render;
 pub(crate) mod restore;
 pub(crate) mod salvage;
+pub(crate) mod snapshot;
 mod sources;
 mod stock;
 mod v2_keys;
@@ -29,10 +31,11 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use control::{
     ControlError, ControlState, Leadership,
-    recovery::{Addresses, REPAIR_VERSION, Recovery, RecoveryRequest},
+    recovery::{Addresses, PREPARE_VERSION, REPAIR_VERSION, Recovery, RecoveryRequest},
 };
 
 use spec::ClusterSpec;
+use tokio::time::Instant;
 use tonic::Status;
 use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, ReportResponse};
 
@@ -49,6 +52,7 @@ use crate::{
         error::RecoveryError,
         follow::follow,
         liveness::confirm,
+        preparation::Preparation,
         preview::{Preview, Snapshot},
         view::{Conclusion, View},
     },
@@ -223,19 +227,25 @@ pub(crate) fn begin(
 ) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(|progress| async move {
-        let started = tokio::time::Instant::now();
-        let (outcome, text) = match carry_out(&cluster, request, &progress).await {
-            Ok(id) => follow(&cluster, id, started, timeout, &progress).await,
-            Err(error) => error.end(),
-        };
+        let mut started = Instant::now();
+        let (outcome, text) =
+            match Box::pin(carry_out(&cluster, request, &mut started, &progress)).await {
+                Ok(id) => follow(&cluster, id, started, timeout, &progress).await,
+                Err(error @ RecoveryError::LeaderChanged) => {
+                    return progress.redirect(error.to_string()).await;
+                }
+                Err(error) => error.end(),
+            };
         progress.end(outcome, text).await;
     })
 }
 
-/// Checks the request and commits the start of the recovery. Returns the recovery's ID.
+/// Checks the request and commits the start of the recovery. Returns the recovery's ID. A
+/// preparation moves `started`, from which the time limit counts.
 async fn carry_out(
     cluster: &Arc<AgentContext>,
     request: RecoverRequest,
+    started: &mut Instant,
     progress: &ProgressSender,
 ) -> Result<u64, RecoveryError> {
     if request.follow != 0 {
@@ -248,16 +258,64 @@ async fn carry_out(
     if !agents.understands(restore::entry_version(request.restores)) {
         return Err(RecoveryError::OldAgents);
     }
-    let hosts = &request.confirm_lost;
     progress.note("checking all hosts".to_owned()).await;
-    let mut preview = observe(cluster, &spec, &request).await?;
-    if request.restores && !request.no_backup {
+    let (mut preview, serves) = observe(cluster, &spec, &request).await?;
+    // Without clients to serve, a preparation gains nothing, and one failing host must not block the rescue (R19).
+    let prepares = request.restores
+        && serves
+        && agents.understands(PREPARE_VERSION)
+        && !cluster.control.state().awaits_restore;
+    let Some(mut preparation) =
+        Preparation::new(cluster, &spec, &preview, &request).filter(|_| prepares)
+    else {
+        if request.restores && !request.no_backup {
+            preview = back_up_and_observe(cluster, &spec, &request, progress).await?;
+        }
+        return commit(cluster, &request, &preview, progress).await;
+    };
+    let _only = cluster.preparing.try_lock().or(Err(RecoveryError::AlreadyPreparing))?;
+    let committed = Box::pin(async {
+        let prepared = preparation.run(progress).await?;
+        *started = Instant::now();
+        // The hosts have already used the space that the restore needs.
+        let request = RecoverRequest { snapshot_bytes: 0, ..request };
+        let observed = Box::pin(back_up_and_observe(cluster, &spec, &request, progress));
+        let mut preview = preparation.hold_during(observed).await?;
+        preparation.check_unchanged(&preview, progress)?;
+        cluster.admit(Operation::Rescue)?;
+        preview.request.prepared = Some(prepared);
+        commit(cluster, &request, &preview, progress).await
+    })
+    .await;
+    // The next leader agent continues with the same files.
+    if !matches!(committed, Ok(_) | Err(RecoveryError::LeaderChanged)) {
+        preparation.cancel().await;
+    }
+    committed
+}
+
+/// R12: backs up the state that a restore replaces. That takes time, so the evidence is collected again.
+async fn back_up_and_observe(
+    cluster: &Arc<AgentContext>,
+    spec: &ClusterSpec,
+    request: &RecoverRequest,
+    progress: &ProgressSender,
+) -> Result<Preview, RecoveryError> {
+    if !request.no_backup {
         backups::take_first(cluster, false, progress)
             .await
             .map_err(|error| RecoveryError::NoSafetyBackup(Box::new(error)))?;
-        // The backup took time, so collect the evidence again.
-        preview = observe(cluster, &spec, &request).await?;
     }
+    Ok(observe(cluster, spec, request).await?.0)
+}
+
+async fn commit(
+    cluster: &Arc<AgentContext>,
+    request: &RecoverRequest,
+    preview: &Preview,
+    progress: &ProgressSender,
+) -> Result<u64, RecoveryError> {
+    let hosts = &request.confirm_lost;
     // The operator has changed their mind, and the file that the command unpacked may be gone.
     if request.restores && progress.has_hung_up() {
         return Err(RecoveryError::Interrupted);
@@ -275,17 +333,18 @@ async fn carry_out(
         ..preview.request.clone()
     };
     reconcile_group::dismiss(cluster, hosts).await?;
-    monitor::begin(cluster, recovery_request, &preview).await?;
+    monitor::begin(cluster, recovery_request, preview).await?;
     cluster.host.touch();
     Ok(cluster.control.state().recovery_number)
 }
 
-/// Collects the evidence, and checks that it allows the requested recovery.
+/// Collects the evidence, and checks that it allows the requested recovery. Also returns whether the
+/// cluster serves.
 async fn observe(
     cluster: &Arc<AgentContext>,
     spec: &ClusterSpec,
     request: &RecoverRequest,
-) -> Result<Preview, RecoveryError> {
+) -> Result<(Preview, bool), RecoveryError> {
     let hosts = &request.confirm_lost;
     let preview =
         preview::ask_all_hosts(cluster, spec).await?.with_trusted_records(request.trust_records);
@@ -299,9 +358,13 @@ async fn observe(
         restores: request.restores,
         bytes: request.snapshot_bytes,
     };
-    let preview =
+    let mut preview =
         Preview { skips_space_check: request.skip_space_check, ..preview.with_snapshot(snapshot)? };
+    if let Some(file) = &mut preview.request.snapshot {
+        file.recipe.clone_from(&request.snapshot_recipe);
+    }
     let observation = hosts::observe(cluster, spec).await;
+    let serves = observation.members.known().is_some();
     let view = View::of_preview(&preview, &observation);
     let old_agents = stock::old_agents(&cluster.control.state().group, spec, &preview);
     if let Some(reason) = old_agents.filter(|_| view.verdict != Conclusion::Serves) {
@@ -309,7 +372,8 @@ async fn observe(
     }
     if request.restores {
         restore::await_settled(cluster, &observation).await?;
-        return restore::refusal(&view).map_or(Ok(preview), |why| Err(RecoveryError::Blocked(why)));
+        return restore::refusal(&view)
+            .map_or(Ok((preview, serves)), |why| Err(RecoveryError::Blocked(why)));
     }
 
     // R1: nothing is stopped to find out whether a quorum may exist.
@@ -320,6 +384,6 @@ async fn observe(
             let reasons: BTreeSet<String> = view.missing.into_iter().collect();
             Err(RecoveryError::Blocked(Vec::from_iter(reasons).join("; ")))
         }
-        Conclusion::Choose | Conclusion::Adopt => Ok(preview),
+        Conclusion::Choose | Conclusion::Adopt => Ok((preview, serves)),
     }
 }

@@ -301,8 +301,11 @@ impl RequestRouter {
         let unknown = || Status::unavailable("the address of the leader agent is unknown");
         let target = state.group.agents.get(&member).map(Target::of_record).ok_or_else(unknown)?;
         let group = self.cluster.group.as_ref().ok_or_else(unknown)?;
-        let mut agent =
-            group.peers.agent(target).map_err(|error| Status::unavailable(error.to_string()))?;
+        let agent = match &call {
+            Call::Recover(request) if request.restores => group.peers.patient_agent(target),
+            _ => group.peers.agent(target),
+        };
+        let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
         let lines = match call {
             Call::Apply(request) => agent.apply(forwarded_for(requester, request)).await?,
             Call::PrepareRestore(request) => {

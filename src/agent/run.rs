@@ -199,6 +199,11 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.spawn_endless("panic warnings", report_panics(cluster.clone(), panics));
     tasks.spawn_endless("spec file", spec_watch::run(router.clone()));
     let salvager = Arc::new(crate::recovery::salvage::FromBackups(cluster.clone()));
+    let preparations = host::run_preparations(cluster.host.clone(), salvager.clone());
+    let context = cluster.clone();
+    tasks.spawn_endless("restore preparation", async move {
+        tokio::join!(preparations, crate::backups::remove_built(&context));
+    });
     tasks.spawn_endless("host tasks", host::run_tasks(cluster.host.clone(), salvager));
     tasks.spawn_endless(
         "fences",

@@ -12,6 +12,7 @@ mod network;
 mod node;
 mod operator;
 mod patching;
+mod preparation;
 mod process;
 mod schedule;
 mod tests;
@@ -47,6 +48,15 @@ fn run(seed: u64) -> Report {
 }
 
 fn run_without(seed: u64, withheld: Withheld) -> Report {
+    run_script(seed, withheld, None)
+}
+
+/// Runs a restore with one fault, or else a random schedule.
+fn run_script(
+    seed: u64,
+    withheld: Withheld,
+    restore: Option<(preparation::Moment, preparation::Fault)>,
+) -> Report {
     // The runtime has no I/O driver, so any use of a real socket panics.
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _context = runtime.enter();
@@ -54,7 +64,10 @@ fn run_without(seed: u64, withheld: Withheld) -> Report {
     let world = Arc::new(Mutex::new(World::new(seed, spawner.clone())));
     let mut operator = Operator::new(world.clone(), withheld);
     let script = async move {
-        schedule::run(&mut operator).await;
+        match restore {
+            Some((moment, fault)) => preparation::run(&mut operator, moment, fault).await,
+            None => schedule::run(&mut operator).await,
+        }
         heal::run(&mut operator).await;
     };
     let result = catch_unwind(AssertUnwindSafe(|| {

@@ -12,7 +12,7 @@ use crate::{
     backup::BackupEntry,
     divergence::DivergenceEntry,
     drain::{DRAIN_VERSION, DrainEntry},
-    recovery::{REPAIR_VERSION, RecoveryEntry, STOCK_VERSION},
+    recovery::{PREPARE_VERSION, REPAIR_VERSION, RecoveryEntry, STOCK_VERSION},
     salvage::SALVAGE_VERSION,
     trust::TrustEntry,
 };
@@ -425,6 +425,7 @@ impl Entry {
         match self {
             Self::HungRestart { .. } | Self::Ejected { .. } => 18,
             Self::Divergence { .. } | Self::Task { task: Task::StartUnchecked, .. } => 12,
+            Self::Recovery(entry) if entry.needs_prepare_version() => PREPARE_VERSION,
             Self::Recovery(entry) if entry.needs_repair_version() => REPAIR_VERSION,
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,

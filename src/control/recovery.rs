@@ -2,6 +2,8 @@
 //! and the progress. A new leader agent resumes from this record
 //! (docs/internals/decisions/0025-recovery-is-driven-by-the-control-group.md).
 
+mod entry;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -9,13 +11,12 @@ use std::{
 
 use base::{Epoch, MemberId};
 use lineage::{
-    Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, RecordTrust,
-    VoterReport,
+    Access, Attempt, Choice, Class, Configuration, Evidence, Loss, RecordTrust, VoterReport,
 };
 use serde::{Deserialize, Serialize};
-use spec::Lineage;
 use uuid::Uuid;
 
+pub use self::entry::RecoveryEntry;
 use crate::salvage::Salvage;
 
 /// The entry version that introduced recoveries.
@@ -28,6 +29,8 @@ pub const STOCK_VERSION: u32 = 14;
 /// The entry version that introduced [`RecoveryRequest::trust`], [`Phase::Failed`], repairs that
 /// keep a node's settings, and [`crate::Defragmentation`].
 pub const REPAIR_VERSION: u32 = 15;
+/// The entry version of agents that prepare a restore while the cluster serves.
+pub const PREPARE_VERSION: u32 = 19;
 
 /// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still
 /// stops at objections. An older agent takes it for a number, and aborts on an unknown loss.
@@ -111,6 +114,19 @@ pub struct RecoveryRequest {
     /// Since version 15.
     #[serde(default, skip_serializing_if = "Addresses::is_unchanged")]
     pub addresses: Addresses,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prepared: Option<Prepared>,
+}
+
+/// The preparation whose data directories a restore may use. An older agent ignores it, and builds
+/// the same directories itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prepared {
+    pub id: u64,
+    /// The revision that the prepared data exceeds, unless the usual bump leads above it anyway.
+    /// Since version 19.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision_ceiling: Option<i64>,
 }
 
 /// Whether the voters still have the peer URLs that their logs record.
@@ -134,6 +150,10 @@ pub struct SnapshotFile {
     /// Since version 9.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restores: bool,
+    /// How a host can make the same file from its own backups; empty if it cannot. An older agent
+    /// ignores it, and downloads the file.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub recipe: String,
 }
 
 /// The node and host of a voter.
@@ -241,6 +261,31 @@ impl Phase {
 }
 
 impl Recovery {
+    /// An attempt at its start, without a number or a time.
+    #[must_use]
+    pub fn new(
+        attempt: Attempt,
+        request: RecoveryRequest,
+        reports: BTreeMap<MemberId, VoterReport>,
+    ) -> Self {
+        Self {
+            id: 0,
+            attempt,
+            request,
+            started_ms: 0,
+            phase: Phase::Gathering,
+            reports,
+            chosen: None,
+            accepted: [].into(),
+            recorders: [].into(),
+            salvage: None,
+            image: None,
+            built: [].into(),
+            timeline: Vec::new(),
+            ended_ms: None,
+        }
+    }
+
     /// Whether this recovery has yet to open and relies on `host` being permanently off.
     #[must_use]
     pub fn counts_on_loss_of(&self, host: &str) -> bool {
@@ -294,6 +339,12 @@ impl RecoveryRequest {
     #[must_use]
     pub fn restores(&self) -> bool {
         self.snapshot.as_ref().is_some_and(|file| file.restores)
+    }
+
+    /// See [`Prepared::revision_ceiling`].
+    #[must_use]
+    pub fn revision_ceiling(&self) -> Option<i64> {
+        self.prepared?.revision_ceiling
     }
 
     /// Describes the possible data loss.
@@ -361,131 +412,5 @@ pub fn evidence(
         listed,
         restart_failed: request.restart_failed,
         trust: request.trust,
-    }
-}
-
-/// A step of a recovery. Each step names its attempt, and is rejected if that attempt has finished.
-/// Since version 7.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "step", rename_all = "kebab-case")]
-pub enum RecoveryEntry {
-    /// Starts a recovery. Rejected if another is in progress, or unless the epoch is higher than
-    /// every epoch used before.
-    Begin {
-        attempt: Attempt,
-        #[serde(rename = "question")]
-        request: RecoveryRequest,
-    },
-    /// A host has stopped and fenced its node, and reports on its data. Proposed by that host's
-    /// agent.
-    Attested { attempt: Attempt, member: MemberId, attestation: Box<Attestation> },
-    /// A voter's host is unreachable.
-    #[serde(rename = "silent")]
-    Unreachable {
-        attempt: Attempt,
-        member: MemberId,
-        /// The error from contacting it.
-        reason: String,
-    },
-    /// Chooses the seed whose log starts the new generation.
-    Chosen {
-        attempt: Attempt,
-        choice: Choice,
-        /// The possible data loss.
-        loss: Loss,
-        /// Whether an earlier attempt had made the choice.
-        is_adopted: bool,
-    },
-    /// A host has durably accepted the choice. Proposed by that host's agent.
-    Accepted { attempt: Attempt, member: MemberId },
-    /// A host's delta recorder has stopped and stored its buffer. Proposed by that host's agent.
-    /// Since version 12.
-    Flushed {
-        attempt: Attempt,
-        host: String,
-        /// The access control that it observed last.
-        access: Option<Access>,
-    },
-    /// The content of the image is decided. Proposed by the seed's agent. Since version 12.
-    Salvaged { attempt: Attempt, salvage: Box<Salvage> },
-    /// A test member built from the image has served a write and a read. Proposed by the seed's
-    /// agent. Since version 12.
-    Verified { attempt: Attempt },
-    /// The image has been built.
-    Imaged { attempt: Attempt, image: Image },
-    /// A node's new data directory has been built from the image.
-    Staged {
-        attempt: Attempt,
-        node: String,
-        /// The members of the new generation that the directory was built for.
-        with: BTreeSet<String>,
-    },
-    /// Commits the new generation. Whichever of `Open` and `Abort` is committed first wins.
-    Open { attempt: Attempt, lineage: Lineage },
-    /// A node's new data directory is installed.
-    Installed {
-        attempt: Attempt,
-        node: String,
-        /// Describes where the old directories were archived.
-        text: String,
-    },
-    /// The new generation serves clients.
-    Closed {
-        attempt: Attempt,
-        /// A summary of the result.
-        text: String,
-    },
-    /// Aborts the recovery, so the old generation may run again. Whichever of `Open` and `Abort` is
-    /// committed first wins.
-    Abort { attempt: Attempt, reason: String },
-    /// Ends a recovery whose new generation does not serve. Since version 15.
-    Failed { attempt: Attempt, reason: String },
-    /// Adds a note to the timeline.
-    #[serde(rename = "told")]
-    TimelineEvent { attempt: Attempt, text: String },
-}
-
-impl RecoveryEntry {
-    /// Whether only agents of [`REPAIR_VERSION`] understand it.
-    pub(crate) const fn needs_repair_version(&self) -> bool {
-        matches!(self, Self::Begin { request, .. } if !request.trust.is_strict() || !request.addresses.is_unchanged())
-            || matches!(self, Self::Failed { .. })
-    }
-
-    /// Whether only agents of [`STOCK_VERSION`] understand it.
-    pub(crate) fn needs_stock_version(&self) -> bool {
-        matches!(self, Self::Attested { attestation, .. } if attestation.is_stock())
-            || matches!(self, Self::Imaged { image, .. } if image.clears_alarms)
-    }
-
-    /// Whether only agents of [`crate::salvage::SALVAGE_VERSION`] understand it.
-    pub(crate) const fn needs_salvage_version(&self) -> bool {
-        match self {
-            Self::Flushed { .. } | Self::Salvaged { .. } | Self::Verified { .. } => true,
-            Self::Imaged { image, .. } => image.is_unverified,
-            _ => false,
-        }
-    }
-
-    #[must_use]
-    pub(crate) const fn attempt(&self) -> Attempt {
-        match self {
-            Self::Begin { attempt, .. }
-            | Self::Attested { attempt, .. }
-            | Self::Unreachable { attempt, .. }
-            | Self::Chosen { attempt, .. }
-            | Self::Accepted { attempt, .. }
-            | Self::Flushed { attempt, .. }
-            | Self::Salvaged { attempt, .. }
-            | Self::Verified { attempt }
-            | Self::Imaged { attempt, .. }
-            | Self::Staged { attempt, .. }
-            | Self::Open { attempt, .. }
-            | Self::Installed { attempt, .. }
-            | Self::Closed { attempt, .. }
-            | Self::Failed { attempt, .. }
-            | Self::Abort { attempt, .. }
-            | Self::TimelineEvent { attempt, .. } => *attempt,
-        }
     }
 }

@@ -4,6 +4,8 @@
 mod delegated;
 #[cfg(feature = "simulation")]
 pub(crate) mod machine;
+mod other_hosts;
+pub(crate) mod preparation;
 mod restart_policy;
 mod running_tasks;
 
@@ -18,10 +20,8 @@ use std::{
 };
 
 use base::Clock;
-use bytes::Bytes;
 use control::{Control, ControlError, ControlState, Entry, NodeRecord};
 use disk::Disk;
-use futures::{future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
 use plan::Fact;
 use records::NewHeader;
@@ -34,12 +34,12 @@ use tokio::{
     sync::{mpsc, watch},
     time::Instant,
 };
-use wire::agentpb::ImageRequest;
 
+pub use self::other_hosts::{ImageChunks, OtherHosts};
 use self::restart_policy::CommittedPolicy;
 use crate::{
     committed_spec::CommittedSpec,
-    error::{BoxError, InvalidSpec, NotAllowed},
+    error::{InvalidSpec, NotAllowed},
     host::running_tasks::RunningTasks,
     observe::v2_data::V2Scans,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
@@ -64,26 +64,6 @@ pub struct HostSettings {
     pub disk: Arc<dyn Disk>,
     pub clock: Arc<dyn Clock>,
 }
-
-/// The interface through which a host reaches the other hosts.
-pub trait OtherHosts: std::fmt::Debug + Send + Sync {
-    /// Resolves once the other hosts have been asked whether they have moved on without this one.
-    fn requested(&self) -> BoxFuture<'_, ()>;
-    /// If they have moved on, the reason why no node may run here.
-    fn keeps_nodes_down(&self) -> Option<String>;
-    /// The highest epoch that another host has reported; 0 if none has.
-    fn epoch_elsewhere(&self) -> u64;
-    /// Streams a recovery image from the agent of `host`.
-    fn image(
-        &self,
-        host: String,
-        address: String,
-        request: ImageRequest,
-    ) -> BoxFuture<'_, Result<ImageChunks, BoxError>>;
-}
-
-/// The chunks of a recovery image.
-pub type ImageChunks = BoxStream<'static, Result<Bytes, BoxError>>;
 
 /// The state of `[recovery] boot-check`, which keeps nodes stopped after a reboot.
 #[derive(Debug, Default)]
@@ -126,6 +106,9 @@ pub struct Host {
     pub(crate) programs: Programs,
     pub(crate) v2_scans: V2Scans,
     pub boot_check: BootCheck,
+    /// The latest preparation of a restore.
+    pub(crate) preparation: watch::Sender<Option<Arc<preparation::Preparation>>>,
+    pub(crate) activities: preparation::Activities,
     /// Serializes changes to the guards and records of stock etcd members.
     pub(crate) stock_lock: Mutex<()>,
     /// Why guards or records of stock etcd members cannot be maintained.
@@ -173,6 +156,8 @@ impl Host {
             inspections: Arc::new(inspections),
             programs: Programs::default(),
             v2_scans: V2Scans::default(),
+            preparation: watch::Sender::new(None),
+            activities: preparation::Activities::default(),
             boot_check: BootCheck::default(),
             stock_lock: Mutex::default(),
             stock_warnings: Mutex::default(),

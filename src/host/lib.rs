@@ -1,9 +1,10 @@
 //! Everything that an agent does to the nodes of its own machine: their processes, data directories and records.
 //!
 //! [`Host`] holds one supervisor task and one probe task per node, each read through a watch channel, and bumps `Host::changes`
-//! whenever a planning input changes. [`observe_host`] turns that state into the facts from which plans are made. The agent spawns three
+//! whenever a planning input changes. [`observe_host`] turns that state into the facts from which plans are made. The agent spawns four
 //! more tasks: [`run_tasks`] watches the control state, runs the tasks that are committed for this host and commits their
-//! outcomes; [`follow_fences`] keeps each node's recovery fence in step with the control state; and [`commit_events`] drains the
+//! outcomes; [`run_preparations`] builds the data of a restore in advance;
+//! [`follow_fences`] keeps each node's recovery fence in step with the control state; and [`commit_events`] drains the
 //! supervisors' event channel into the control log.
 //!
 //! This crate does not plan and does not care which agent is the leader. It reaches other hosts only through [`OtherHosts`].
@@ -46,6 +47,7 @@ pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
+pub use host::preparation::{PreparationReport, PreparationRequest};
 pub use host::{Host, HostSettings, ImageChunks, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, local_client, member_clients, membership_client};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
@@ -68,6 +70,7 @@ pub use probe::measures::{
 pub use recovery::error::RecoveryError;
 pub use spawn::spawn;
 pub use start_error::StartError;
+pub use storage::resume::{compress_chunk, decompress_chunk};
 pub use storage::scratch::clear_member;
 pub use storage::stock_member::UpkeepError;
 pub use tasks::convert::CONVERSION_MAX;
@@ -78,7 +81,8 @@ pub use tasks::leader::{
 
 pub use recovery::promise::follow_fences;
 pub use recovery::rebuild::{
-    ImageFacts, LogImage, Salvager, SeedLog, image_chunks, recovery_token,
+    ImageFacts, LogImage, PREPARATION_LEASE, Salvager, SeedLog, blueprint, cancel_preparation,
+    image_chunks, prepare, recovery_token, run_preparations,
 };
 pub use recovery::scratch_member::backups::{
     ExpectedState, OwnServerError, SNAPSHOT_LOG, try_backup, try_own_server, try_snapshot,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use control::ControlState;
-use lineage::Fence;
+use lineage::{Blueprint, Choice, Fence};
 use plan::{Fact, Process};
 use spec::{DataPaths, Launch};
 use supervise::ShimConfig;
@@ -11,7 +11,7 @@ use supervise::ShimConfig;
 use crate::{
     host::Host,
     observe::node::of_this_process,
-    recovery::promise,
+    recovery::{promise, rebuild::prepared},
     tasks::{self, error::TaskError},
 };
 pub use crate::{host::machine::Machine, spawn::capture_spawns};
@@ -46,4 +46,9 @@ pub fn process_fact(host: &Host, node: &str, process: Process) -> Fact<Process> 
 pub fn next_fence(fence: &Fence, state: &ControlState, node: &str) -> Option<Fence> {
     let next = promise::next(fence, state, state.formed_lineage()?)?;
     (next.lineage == fence.lineage || !promise::is_of(state, node)).then_some(next)
+}
+
+/// Whether a `Task::Stage` would use the node's prepared directory.
+pub fn claims_prepared(host: &Host, node: &str, choice: &Choice, blueprint: &Blueprint) -> bool {
+    prepared::claim(host, node, choice, blueprint).is_some()
 }

@@ -4,6 +4,7 @@ pub(crate) mod data_dir;
 pub(crate) mod guard;
 pub(crate) mod node_records;
 pub(crate) mod relocate;
+pub(crate) mod resume;
 pub(crate) mod scratch;
 pub(crate) mod stock_database;
 pub(crate) mod stock_member;

@@ -175,14 +175,8 @@ async fn perform(
         }
         Task::StartUnchecked => start_unchecked(host, name).await,
         Task::Image { attempt, choice } => Ok(image(host, name, *attempt, choice, salvager).await?),
-        Task::Stage { attempt, choice, from_host, sha256, bytes, members } => {
-            let desired = rebuild::StageRequest {
-                from_host: from_host.clone(),
-                sha256: sha256.clone(),
-                bytes: *bytes,
-                members: members.clone(),
-            };
-            Ok(rebuild::stage(host, name, *attempt, choice, &desired).await?)
+        Task::Stage { attempt, choice, members, .. } => {
+            Ok(Box::pin(rebuild::stage(host, name, *attempt, choice, members, salvager)).await?)
         }
         Task::Install { choice, label } => Ok(rebuild::install(host, name, choice, label).await?),
         Task::Fence { request } => Ok(promise::fence(host, name, request).await?),

@@ -13,6 +13,7 @@
 //! (docs/internals/decisions/0007-recovery-is-checked-by-a-model.md).
 
 mod barrier;
+mod blueprint;
 mod candidates;
 mod configuration;
 mod decide;
@@ -29,6 +30,7 @@ pub mod start;
 mod tests;
 
 pub use barrier::{Authority, authority, is_blocked, is_witnessed, may_open};
+pub use blueprint::{Blueprint, REVISION_MARGIN, revision_ceiling, revision_to_exceed};
 pub use candidates::Candidates;
 pub use configuration::Configuration;
 pub use decide::{

@@ -8,6 +8,7 @@ pub(crate) mod destination;
 mod epoch;
 mod form;
 mod leases;
+mod on_host;
 mod perform;
 pub(crate) mod prefix;
 mod rebuild;
@@ -30,6 +31,7 @@ use self::{
     admission::{may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
     epoch::{check_epoch, check_time},
+    on_host::Snapshot,
     source::{Readable, RestoreSource, rehearse},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
@@ -102,7 +104,14 @@ pub async fn restore(
 ) -> Result<Outcome, Failure> {
     match &arguments.prefix {
         Some(prefix) => Box::pin(prefix::restore(prefix, arguments, environment, reporter)).await,
-        None => Box::pin(restore_cluster(arguments, environment, reporter)).await,
+        None => {
+            agent::connection::patiently(Box::pin(restore_cluster(
+                arguments,
+                environment,
+                reporter,
+            )))
+            .await
+        }
     }
 }
 
@@ -146,10 +155,10 @@ async fn restore_cluster(
     }
     let host = agent.hello(HelloRequest {}).await?.into_inner().host;
     let is_remote = !host.is_empty() && !host::is_local(&host);
-    let (source, file) = job.prepare(source, &mut agent, reporter).await?;
+    let (source, file) = Box::pin(job.prepare(source, &mut agent, is_remote, reporter)).await?;
     if is_remote && arguments.dry_run {
         upload::check(&mut agent, source.bytes()).await?;
-    } else if is_remote {
+    } else if is_remote && !matches!(file, Some(Snapshot::OnHost(_))) {
         upload::clear(&mut agent).await?;
     }
     if arguments.dry_run && arguments.skip_space_check {
@@ -163,7 +172,7 @@ async fn restore_cluster(
         return Ok(Outcome::Done);
     }
     reporter.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore it")?;
-    let file = file.map_or_else(|| job.write(&source, reporter), Ok)?;
+    let file = file.map_or_else(|| job.write(&source, reporter).map(Snapshot::Local), Ok)?;
     let (upload_to, nothing) = (is_remote.then_some(host), std::future::ready(Ok(())));
     Box::pin(job.perform(&mut agent, loaded, (&source, file), upload_to, nothing, reporter)).await
 }
@@ -193,6 +202,10 @@ struct Staged {
     host: String,
     path: String,
     bytes: u64,
+    /// Identifies this run of the command.
+    id: u64,
+    recipe: String,
+    is_temporary: bool,
 }
 
 /// A restore up to its confirmation.
@@ -251,8 +264,9 @@ impl<'a> Job<'a> {
         &self,
         source: RestoreSource<'a>,
         agent: &mut AgentClient<Channel>,
+        is_remote: bool,
         reporter: &mut dyn Reporter,
-    ) -> Result<(RestoreSource<'a>, Option<Readable>), Failure> {
+    ) -> Result<(RestoreSource<'a>, Option<Snapshot>), Failure> {
         let Self { arguments, spec, backups, is_new, environment } = *self;
         let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
         let is_latest = arguments.selector.is_latest() && arguments.source.from.is_none();
@@ -271,11 +285,14 @@ impl<'a> Job<'a> {
             })
         };
         // A restore that is refused anyway is announced without reading its files.
-        let (source, file) =
-            if found.is_ok() { self.read(source, reporter)? } else { (source, None) };
+        let (source, file) = if found.is_ok() {
+            self.read_nearby(source, is_remote.then_some(&mut *agent), reporter).await?
+        } else {
+            (source, None)
+        };
         if is_backup && matches!(found, Ok(Some(_))) {
-            // The agents count three copies. In a dry run, the fourth is not on their disk yet.
-            let fourth = if arguments.dry_run { source.bytes() / 3 } else { 0 };
+            // The agents count three copies. A dry run on this machine leaves no fourth on their disk.
+            let fourth = if file.is_none() { source.bytes() / 3 } else { 0 };
             found =
                 may_begin(agent, source.bytes() + fourth, has_v2, Some(arguments)).await.map(Some);
         }
@@ -309,10 +326,7 @@ impl<'a> Job<'a> {
         if !is_new && let Some(warning) = v2_keys::removal_warning(&source, agent, spec).await {
             reporter.error(warning);
         }
-        if arguments.dry_run {
-            self.preview_leases(&source, reporter);
-        }
-        let file = file.map(|file| self.limit_leases(file, reporter)).transpose()?;
+        let file = self.review_leases(&source, file, reporter)?;
         confirm_weaker_auth(auth_warning, arguments, reporter)?;
         Ok((source, file))
     }
@@ -404,6 +418,9 @@ async fn run_restore(
         snapshot: snapshot.path.clone(),
         snapshot_host: snapshot.host.clone(),
         snapshot_bytes: snapshot.bytes,
+        snapshot_recipe: snapshot.recipe.clone(),
+        snapshot_is_temporary: snapshot.is_temporary,
+        restore_id: snapshot.id,
         trust_records: arguments.trust_records,
         skip_space_check: arguments.skip_space_check,
         ..RecoverRequest::default()

@@ -41,6 +41,7 @@ mod partial_failures;
 mod paths;
 mod patroni;
 mod pause;
+mod prepared;
 mod protected;
 mod readdress;
 mod rebuilt;

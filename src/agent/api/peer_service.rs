@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use base::ErrorChain;
 use control::{Contact, GroupProposal};
 use futures::{StreamExt as _, stream::BoxStream};
-use host::{HostFacts, ObservationTarget};
+use host::{HostFacts, ObservationTarget, PreparationReport};
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -15,7 +15,8 @@ use wire::{
         BackupChunk, BackupRequest, BeginRequest, BeginResponse, EnlistRequest, EnlistResponse,
         GiveUpRequest, GiveUpResponse, GreetRequest, GreetResponse, ImageChunk, ImageRequest,
         InterruptRequest, InterruptResponse, LookRequest, LookResponse, PostRequest, PostResponse,
-        PrepareRequest, PrepareResponse, WitnessRequest, WitnessResponse, peers_server::Peers,
+        PrepareDataRequest, PrepareDataResponse, PrepareRequest, PrepareResponse, WitnessRequest,
+        WitnessResponse, peers_server::Peers,
     },
     raftpb,
 };
@@ -31,6 +32,7 @@ use crate::{
     },
     hosts,
     progress::precondition,
+    recovery::preparation,
 };
 
 /// How long `ObservationTarget` waits for this agent to apply the entries that the caller has applied.
@@ -204,12 +206,11 @@ impl Peers for PeerService {
         if tokio::time::timeout(IMAGE_CATCH_UP_MAX, known).await.is_err() {
             return Err(Status::unavailable(BEHIND));
         }
-        let attempt = serde_json::from_str(&request.attempt)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let parts = host::image_chunks(&self.cluster.host, attempt);
+        let parts = host::image_chunks(&self.cluster.host, &request);
+        let is_compressed = request.offset.is_some();
         let parts = ReceiverStream::new(parts.map_err(precondition)?);
-        let chunks = parts.map(|chunk| match chunk {
-            Ok(content) => Ok(ImageChunk { content }),
+        let chunks = parts.map(move |chunk| match chunk {
+            Ok(content) => Ok(ImageChunk { content, is_compressed }),
             Err(error) => Err(Status::internal(error.to_string())),
         });
         Ok(Response::new(chunks.boxed()))
@@ -224,6 +225,17 @@ impl Peers for PeerService {
         let BackupRequest { group, id } = request.into_inner();
         self.check_group(group)?;
         backups::chunks(&self.cluster, &id).await.map(Response::new)
+    }
+
+    async fn prepare_data(
+        &self,
+        request: Request<PrepareDataRequest>,
+    ) -> Result<Response<PrepareDataResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.evaluate(caller.as_ref(), "PrepareData", None).await?;
+        let report = serde_json::to_string(&self.prepare_restore(request.get_ref()).await?);
+        let report = report.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(PrepareDataResponse { report }))
     }
 
     async fn witness(
@@ -241,6 +253,20 @@ impl Peers for PeerService {
 }
 
 impl PeerService {
+    /// Handles an authorized `PrepareData`.
+    pub(crate) async fn prepare_restore(
+        &self,
+        request: &PrepareDataRequest,
+    ) -> Result<PreparationReport, Status> {
+        self.check_group(request.group)?;
+        let known = self.cluster.control.applied(request.min_index);
+        if tokio::time::timeout(CATCH_UP_MAX, known).await.is_err() {
+            return Err(Status::unavailable(BEHIND));
+        }
+        preparation::answer(&self.cluster, request)
+            .map_err(|error| Status::invalid_argument(error.to_string()))
+    }
+
     /// Handles an authorized `ObservationTarget`.
     pub(crate) async fn observe(&self, request: LookRequest) -> Result<HostFacts, Status> {
         let LookRequest { group, min_index, text, source, dry_run, routine } = request;

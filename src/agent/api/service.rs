@@ -47,6 +47,7 @@ pub(crate) struct Service {
     pub(crate) relay: Arc<KeyRelay>,
 }
 
+type ProgressResult = Result<Response<ProgressStream>, Status>;
 type LogStream = Pin<Box<dyn Stream<Item = Result<LogChunk, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -65,13 +66,11 @@ impl Agent for Service {
     type CreateBackupStream = ProgressStream;
     type VerifyBackupStream = ProgressStream;
     type DefragmentStream = ProgressStream;
+    type BuildSnapshotStream = recovery::snapshot::BuildStream;
     type ReadLogsStream = LogStream;
     type ReadV2KeysStream = backups::v2_keys::V2KeysStream;
 
-    async fn apply(
-        &self,
-        request: Request<ApplyRequest>,
-    ) -> Result<Response<Self::ApplyStream>, Status> {
+    async fn apply(&self, request: Request<ApplyRequest>) -> ProgressResult {
         crate::requests::protection::check_client(&self.router.cluster, &request)?;
         let (origin, ApplyRequest { source, text, .. }) = (Origin::of(&request), request.get_ref());
         let draft = load_draft(&self.router.cluster, source, text);
@@ -83,17 +82,11 @@ impl Agent for Service {
         Ok(lines.map(|lines| progress::after_notes(&notes, lines)))
     }
 
-    async fn prepare_restore(
-        &self,
-        request: Request<ApplyRequest>,
-    ) -> Result<Response<Self::PrepareRestoreStream>, Status> {
+    async fn prepare_restore(&self, request: Request<ApplyRequest>) -> ProgressResult {
         self.router.submit(request, Call::PrepareRestore).await
     }
 
-    async fn adopt(
-        &self,
-        request: Request<AdoptRequest>,
-    ) -> Result<Response<Self::AdoptStream>, Status> {
+    async fn adopt(&self, request: Request<AdoptRequest>) -> ProgressResult {
         self.router.submit(request, Call::Adopt).await
     }
 
@@ -248,59 +241,38 @@ impl Agent for Service {
         Ok(Response::new(recovery::report(&state, id)?))
     }
 
-    async fn recover(
-        &self,
-        request: Request<RecoverRequest>,
-    ) -> Result<Response<Self::RecoverStream>, Status> {
+    async fn recover(&self, request: Request<RecoverRequest>) -> ProgressResult {
         self.router.submit(request, Call::Recover).await
     }
 
-    async fn stop(
-        &self,
-        request: Request<StopRequest>,
-    ) -> Result<Response<Self::StopStream>, Status> {
+    async fn stop(&self, request: Request<StopRequest>) -> ProgressResult {
         self.router.submit(request, Call::Stop).await
     }
 
-    async fn destroy(
-        &self,
-        request: Request<DestroyRequest>,
-    ) -> Result<Response<Self::DestroyStream>, Status> {
+    async fn destroy(&self, request: Request<DestroyRequest>) -> ProgressResult {
         self.router.submit(request, Call::Destroy).await
     }
 
-    async fn start(
-        &self,
-        request: Request<StartRequest>,
-    ) -> Result<Response<Self::StartStream>, Status> {
+    async fn start(&self, request: Request<StartRequest>) -> ProgressResult {
         self.router.submit(request, Call::Start).await
     }
 
-    async fn restart(
-        &self,
-        request: Request<RestartRequest>,
-    ) -> Result<Response<Self::RestartStream>, Status> {
+    async fn restart(&self, request: Request<RestartRequest>) -> ProgressResult {
         self.router.submit(request, Call::Restart).await
     }
 
     async fn move_leader(
         &self,
         request: Request<wire::agentpb::MoveLeaderRequest>,
-    ) -> Result<Response<Self::MoveLeaderStream>, Status> {
+    ) -> ProgressResult {
         self.router.submit(request, Call::MoveLeader).await
     }
 
-    async fn drain(
-        &self,
-        request: Request<DrainRequest>,
-    ) -> Result<Response<Self::DrainStream>, Status> {
+    async fn drain(&self, request: Request<DrainRequest>) -> ProgressResult {
         self.router.submit(request, Call::Drain).await
     }
 
-    async fn pause(
-        &self,
-        mut request: Request<PauseRequest>,
-    ) -> Result<Response<Self::PauseStream>, Status> {
+    async fn pause(&self, mut request: Request<PauseRequest>) -> ProgressResult {
         request.get_mut().reason = escape_controls(&request.get_ref().reason);
         self.router.submit(request, Call::Pause).await
     }
@@ -363,10 +335,7 @@ impl Agent for Service {
         Ok(Response::new(PurgeArchiveResponse {}))
     }
 
-    async fn create_backup(
-        &self,
-        request: Request<CreateBackupRequest>,
-    ) -> Result<Response<Self::CreateBackupStream>, Status> {
+    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> ProgressResult {
         let may_delegate = Origin::of(&request) == Origin::Operator;
         let cluster = &self.router.cluster;
         let requester = requester::of(cluster, &request);
@@ -379,10 +348,7 @@ impl Agent for Service {
         Ok(Response::new(progress))
     }
 
-    async fn verify_backup(
-        &self,
-        request: Request<VerifyBackupRequest>,
-    ) -> Result<Response<Self::VerifyBackupStream>, Status> {
+    async fn verify_backup(&self, request: Request<VerifyBackupRequest>) -> ProgressResult {
         let may_delegate = Origin::of(&request) == Origin::Operator;
         backups::inspect(self.router.cluster.clone(), request.into_inner().id, may_delegate)
             .await
@@ -453,10 +419,15 @@ impl Agent for Service {
         backups::stage(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
-    async fn defragment(
+    async fn build_snapshot(
         &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<Self::DefragmentStream>, Status> {
+        request: Request<wire::agentpb::BuildSnapshotRequest>,
+    ) -> Result<Response<Self::BuildSnapshotStream>, Status> {
+        let cluster = self.router.cluster.clone();
+        recovery::snapshot::build(cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> ProgressResult {
         self.router.submit(request, Call::Defragment).await
     }
 

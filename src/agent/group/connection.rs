@@ -39,10 +39,30 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Interval and timeout of HTTP/2 keep-alive pings.
 const PING_PAUSE: Duration = Duration::from_secs(2);
+/// The timeout of a ping on a connection for bulk data, where it may wait behind that data.
+const PATIENT_PING_MAX: Duration = Duration::from_secs(30);
 /// The largest gRPC message. It must hold a snapshot of the control state or a status document.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Interval for revalidating open connections. This also picks up new certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+tokio::task_local! {
+    static IS_PATIENT: ();
+}
+
+/// Makes the channels that `work` creates outlast full queues and short link failures. They take
+/// longer to notice a lost host.
+pub async fn patiently<T>(work: impl Future<Output = T>) -> T {
+    IS_PATIENT.scope((), work).await
+}
+
+/// Like [`channel`] within [`patiently`].
+pub(crate) fn patient_channel(
+    target: Target<'_>,
+    dialer: Option<&Dialer>,
+) -> Result<Channel, AddressError> {
+    IS_PATIENT.sync_scope((), || channel(target, dialer))
+}
 
 /// Checks whether the peer's certificate is still trusted.
 type TrustCheck = Box<dyn Fn() -> Result<(), Box<dyn std::error::Error>> + Send>;
@@ -259,7 +279,7 @@ pub fn channel(target: Target<'_>, dialer: Option<&Dialer>) -> Result<Channel, A
         .map_err(|error| AddressError { address: address.clone(), reason: error.to_string() })?;
     let endpoint = endpoint
         .http2_keep_alive_interval(PING_PAUSE)
-        .keep_alive_timeout(PING_PAUSE)
+        .keep_alive_timeout(IS_PATIENT.try_with(|()| PATIENT_PING_MAX).unwrap_or(PING_PAUSE))
         .keep_alive_while_idle(true);
     let Some(dialer) = dialer.cloned() else {
         return Ok(endpoint.connect_with_connector_lazy(service_fn(move |_| {

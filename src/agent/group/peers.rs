@@ -4,14 +4,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use control::{Contact, GroupProposal};
-use host::{HostFacts, VoterPreview};
+use host::{HostFacts, PreparationReport, VoterPreview};
 use parking_lot::Mutex;
 use tls::TlsError;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
     BackupChunk, BackupRequest, BeginRequest, EnlistRequest, GiveUpRequest, GreetRequest,
     GreetResponse, ImageChunk, ImageRequest, InterruptRequest, LookRequest, PostRequest,
-    PrepareRequest, WitnessRequest, agent_client::AgentClient, peers_client::PeersClient,
+    PrepareDataRequest, PrepareRequest, WitnessRequest, agent_client::AgentClient,
+    peers_client::PeersClient,
 };
 
 use crate::group::{
@@ -103,6 +104,11 @@ pub(crate) trait Network: std::fmt::Debug + Send + Sync {
         request: LookRequest,
     ) -> Result<(HostFacts, (u64, u64)), PeerError>;
     async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, PeerError>;
+    async fn prepare_data(
+        &self,
+        host: &str,
+        request: PrepareDataRequest,
+    ) -> Result<PreparationReport, PeerError>;
 }
 
 /// Connections by host and address.
@@ -167,6 +173,14 @@ impl Peers {
     pub(crate) fn agent(&self, target: Target<'_>) -> Result<AgentClient<Channel>, PeerError> {
         let client = AgentClient::new(self.channel(target)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// A client on its own connection, for a request that a short link failure must not cancel.
+    pub(crate) fn patient_agent(
+        &self,
+        target: Target<'_>,
+    ) -> Result<AgentClient<Channel>, PeerError> {
+        Ok(AgentClient::new(connection::patient_channel(target, self.dialer.as_ref())?))
     }
 
     pub(crate) async fn handshake(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
@@ -288,13 +302,28 @@ impl Peers {
         serde_json::from_str(&answer.json).map_err(PeerError::Decode)
     }
 
+    pub(crate) async fn prepare_data(
+        &self,
+        target: Target<'_>,
+        request: PrepareDataRequest,
+    ) -> Result<PreparationReport, PeerError> {
+        #[cfg(test)]
+        if let Some(network) = &self.network {
+            return network.prepare_data(target.host, request).await;
+        }
+        let answer = bounded(OBSERVATION_MAX, self.client(target)?.prepare_data(request)).await?;
+        serde_json::from_str(&answer.report).map_err(PeerError::Decode)
+    }
+
     /// Streams a recovery's image. The caller must bound the wait for each chunk.
     pub(crate) async fn image(
         &self,
         target: Target<'_>,
         request: ImageRequest,
     ) -> Result<Streaming<ImageChunk>, PeerError> {
-        bounded(IMAGE_MAX, self.client(target)?.image(request)).await
+        // On the shared connection, Raft messages and pings would wait behind the image.
+        let channel = connection::patient_channel(target, self.dialer.as_ref())?;
+        bounded(IMAGE_MAX, PeersClient::new(channel).image(request)).await
     }
 
     /// Streams a backup from that host. The caller must bound the wait for each chunk.

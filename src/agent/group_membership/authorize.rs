@@ -42,7 +42,7 @@ const READ_ONLY: [&str; 13] = [
 ];
 /// The verdict for each call between agents. The columns follow [`Membership`]: no group, member,
 /// awaited, stranger.
-const AMONG_AGENTS: [(&str, [Verdict; 4]); 12] = {
+const AMONG_AGENTS: [(&str, [Verdict; 4]); 13] = {
     use Verdict::{IfVouched, No, Yes};
     [
         // Open to all agents, so that a removed agent can learn of its removal.
@@ -56,6 +56,7 @@ const AMONG_AGENTS: [(&str, [Verdict; 4]); 12] = {
         ("Interrupt", [No, Yes, IfVouched, IfVouched]),
         ("Witness", [No, Yes, IfVouched, IfVouched]),
         ("GiveUp", [No, Yes, IfVouched, IfVouched]),
+        ("PrepareData", [No, Yes, No, No]),
         ("Image", [No, Yes, IfVouched, IfVouched]),
         ("Backup", [No, Yes, IfVouched, IfVouched]),
     ]

@@ -60,6 +60,22 @@ pub(crate) enum RecoveryError {
     NotConverged,
     #[error("interrupted before any node was stopped")]
     Interrupted,
+    #[error(
+        "nothing was changed: cannot prepare the restore: {0}. Correct that and repeat the command"
+    )]
+    NotPrepared(String),
+    #[error(
+        "nothing was changed: another restore is being prepared; try again when it has finished"
+    )]
+    AlreadyPreparing,
+    #[error(
+        "nothing was restored: the cluster's generation, spec or reachable members changed during the preparation. Check `etcd-manager status`, and repeat the command"
+    )]
+    ChangedMeanwhile,
+    #[error(
+        "nothing was changed: the leader agent changed during the preparation; repeat the command"
+    )]
+    LeaderChanged,
     #[error(transparent)]
     Dismiss(#[from] DismissTimeout),
 
@@ -72,6 +88,7 @@ impl RecoveryError {
     pub(crate) fn end(&self) -> (Outcome, String) {
         match self {
             Self::NotNeeded => (Outcome::Converged, self.to_string()),
+            Self::NotPrepared(_) => (Outcome::Failed, self.to_string()),
             Self::Commit(error) => commit_failure(error),
             _ => (Outcome::Refused, ErrorChain(self).to_string()),
         }

@@ -11,10 +11,12 @@ use crate::{
     cluster::AgentContext,
     hosts::{self, HostAnswer},
     progress::ProgressSender,
+    recovery::preparation::recovery_activity,
 };
 
 /// Poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many consecutive polls, the client stops waiting for an unreachable host.
 const POLLS: u32 = 20;
 
@@ -57,9 +59,25 @@ pub(super) async fn follow(
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    match tokio::time::timeout_at(started + timeout, ended).await {
-        Ok(end) => end,
-        Err(_elapsed) => (Outcome::Failed, late(cluster, id, timeout)),
+    let activity = async {
+        loop {
+            tokio::time::sleep(ACTIVITY_INTERVAL).await;
+            let state = cluster.control.state();
+            progress.waiting(match state.recovery_of(id).map(|it| (it.phase, it)) {
+                Some((Phase::Gathering, _)) => {
+                    "stopping the nodes and inspecting their data".into()
+                }
+                Some((Phase::Chosen, recovery)) => recovery_activity(cluster, recovery).await,
+                _ => "waiting for the nodes to become healthy".into(),
+            });
+        }
+    };
+    tokio::select! {
+        biased;
+        end = tokio::time::timeout_at(started + timeout, ended) => {
+            end.unwrap_or_else(|_elapsed| (Outcome::Failed, late(cluster, id, timeout)))
+        }
+        never = Box::pin(activity) => never,
     }
 }
 

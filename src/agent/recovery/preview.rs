@@ -81,8 +81,12 @@ impl Preview {
             });
         }
         self.store_bytes = if restores { bytes } else { self.store_bytes.max(bytes) };
-        self.request.snapshot =
-            Some(SnapshotFile { host: host.to_owned(), path: path.to_owned(), restores });
+        self.request.snapshot = Some(SnapshotFile {
+            host: host.to_owned(),
+            path: path.to_owned(),
+            restores,
+            recipe: String::new(),
+        });
         Ok(self)
     }
 }

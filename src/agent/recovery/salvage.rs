@@ -22,6 +22,7 @@ use crate::{
     backups::flush,
     cluster::AgentContext,
     recovery::{
+        snapshot,
         sources::{Sources, point_of},
         v2_keys,
     },
@@ -43,6 +44,14 @@ impl Salvager for FromBackups {
             let made = make_image(&self.0, attempt, log).await;
             Ok(made?)
         })
+    }
+
+    fn unpack<'a>(
+        &'a self,
+        recipe: &'a str,
+        to: &'a Path,
+    ) -> BoxFuture<'a, Result<(), host::BoxError>> {
+        Box::pin(async move { Ok(snapshot::from_own_copies(&self.0, recipe, to).await?) })
     }
 }
 

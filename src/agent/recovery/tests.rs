@@ -146,6 +146,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, manual: bool) -> Recovery {
             confirmed: [].into(),
             restart_failed: true,
             addresses: control::recovery::Addresses::Unchanged,
+            prepared: None,
             trust: lineage::RecordTrust::Strict,
             etcd_version: None,
             snapshot: None,
@@ -295,7 +296,8 @@ fn a_report_states_the_loss_once() {
 fn the_report_of_a_restore_names_the_revision_and_not_the_temporary_file() {
     let mut recovery = bounded(true, None);
     let (host, path) = ("h1".to_owned(), "/scratch/upload.db".to_owned());
-    recovery.request.snapshot = Some(SnapshotFile { host, path, restores: true });
+    recovery.request.snapshot =
+        Some(SnapshotFile { host, path, restores: true, recipe: String::new() });
     recovery.chosen.as_mut().unwrap().choice.image_end = EntryId::default();
     recovery.image = Some(image_at(70));
     let report = render::report(&recovery);

@@ -11,7 +11,7 @@ use wire::agentpb::{
 };
 
 use crate::{
-    progress::{PROGRESS_QUEUE_MAX, ProgressStream},
+    progress::{PREPARING, PROGRESS_QUEUE_MAX, ProgressStream},
     requests::Call,
 };
 
@@ -44,16 +44,20 @@ impl TimeLimit {
         let (client, limited) = mpsc::channel(PROGRESS_QUEUE_MAX);
         let started = Instant::now();
         tokio::spawn(async move {
-            let mut last = Progress::default();
+            let (mut last, mut since) = (Progress::default(), started);
             loop {
                 let line = tokio::select! {
                     biased;
                     () = client.closed() => return,
                     line = lines.next() => line,
-                    () = sleep_until(started + self.timeout + GRACE) => break,
+                    () = sleep_until(since + self.timeout + GRACE) => break,
                 };
                 let Some(line) = line else { return };
                 last = line.clone().unwrap_or_default();
+                // A preparation ends when it makes no progress.
+                if last.code == PREPARING {
+                    since = Instant::now();
+                }
                 if client.send(line).await.is_err() || last.kind() == Kind::End {
                     return;
                 }

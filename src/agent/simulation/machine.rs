@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use base::{ClusterId, Epoch, MemberId};
 use control::{Control, Entry, Task};
 use host::{BoxError, Host, HostFacts, MembershipClient, simulation::Machine};
-use lineage::{Attestation, FenceRequest};
+use lineage::{Attestation, Blueprint, FenceRequest};
 use rand::RngExt as _;
 use spec::Launch;
 use tokio::time::Instant;
@@ -74,6 +74,14 @@ impl Machine for FakeMachine {
         let from = from.filter(|it| world.can_reach(self.index, *it)).ok_or("unreachable")?;
         world.check_steering(self.index, from, target);
         world.move_leader(from, target)
+    }
+
+    async fn build_prepared(&self, blueprint: Option<&Blueprint>) {
+        self.world.lock().nodes[self.index].preparation_steps += 1;
+        delay(&self.world, 200..1000).await;
+        let mut world = self.world.lock();
+        world.nodes[self.index].disk.prepared = blueprint.cloned();
+        world.log.changed.send_replace(());
     }
 
     fn node_names(&self) -> Vec<String> {

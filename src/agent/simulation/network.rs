@@ -2,10 +2,10 @@
 
 use base::MemberId;
 use client::{ClientError, Member};
-use host::{HostFacts, MembershipClient, VoterPreview};
+use host::{HostFacts, MembershipClient, PreparationReport, VoterPreview};
 use rand::RngExt as _;
 use tokio::time::{Duration, sleep};
-use wire::agentpb::{GreetResponse, LookRequest};
+use wire::agentpb::{GreetResponse, LookRequest, PrepareDataRequest};
 
 use super::{
     etcd::new_member,
@@ -73,6 +73,14 @@ impl Network for AgentNetwork {
             Ok((peer.observe(request).await?, (received_ms, peer.cluster.now_ms())))
         })
         .await
+    }
+
+    async fn prepare_data(
+        &self,
+        host: &str,
+        request: PrepareDataRequest,
+    ) -> Result<PreparationReport, PeerError> {
+        self.call(host, |peer| async move { Ok(peer.prepare_restore(&request).await?) }).await
     }
 
     async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, PeerError> {

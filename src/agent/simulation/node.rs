@@ -5,8 +5,8 @@ use std::sync::Arc;
 use base::{ClusterId, Epoch, MemberId};
 use disk::sim::SimDisk;
 use lineage::{
-    Attestation, Configuration, EntryId, Fence, FenceRequest, Hold, LogPosition, LogState,
-    RecordState, Refusal, Reservation,
+    Attestation, Blueprint, Configuration, EntryId, Fence, FenceRequest, HighWater, Hold,
+    LogPosition, LogState, RecordState, Refusal, Reservation,
 };
 use plan::DataDir;
 use spec::{Launch, LeaderPreference};
@@ -69,8 +69,8 @@ pub(super) struct DataDisk {
     pub(super) member: Option<MemberData>,
     /// The epoch of a recovery's image.
     pub(super) image: Option<Epoch>,
-    /// The epoch and the members for which a directory is staged.
-    pub(super) staged: Option<(Epoch, Vec<String>)>,
+    pub(super) prepared: Option<Blueprint>,
+    pub(super) staged: Option<Blueprint>,
 }
 
 #[derive(Default)]
@@ -100,6 +100,9 @@ pub(super) struct Node {
     pub(super) system_disk: Arc<SimDisk>,
     /// The last index of the control log that this host has applied.
     pub(super) applied: usize,
+    /// The highest revision that its clients have seen; 0 if the schedule does not track it.
+    pub(super) revision: i64,
+    pub(super) preparation_steps: u32,
     pub(super) last_fault: Option<Instant>,
     pub(super) last_unhealthy: Option<Instant>,
 }
@@ -187,7 +190,10 @@ impl Node {
             },
             applied: self.disk.member.map(|it| it.last.index).unwrap_or_default(),
             configurations: record.map(|it| it.configurations.clone()).unwrap_or_default(),
-            mark: None,
+            mark: (self.revision > 0).then(|| HighWater {
+                revision: base::Revision::new(self.revision),
+                ..HighWater::default()
+            }),
             reservation: record.and_then(|it| it.reservation),
             saw_the_end: self.has_run_since_boot,
             stock_voters: None,

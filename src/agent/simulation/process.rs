@@ -96,6 +96,7 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     let reconciler = Box::pin(Reconciler::new(cluster.clone(), inbox).run());
     spawner.spawn(&crashed, async { reconciler.await.expect("the reconciler does not fail") });
     let salvager = Arc::new(FromBackups(cluster.clone()));
+    spawner.spawn(&crashed, host::run_preparations(cluster.host.clone(), salvager.clone()));
     spawner.spawn(&crashed, host::run_tasks(cluster.host.clone(), salvager));
     spawner.spawn(&crashed, follow_log(shared.clone(), index));
     if world.has_preference() {

@@ -88,7 +88,8 @@ const EVENTS: [(Event, u32); 24] = [
     (Event::Disaster(Fault::DiskLoss), 5),
 ];
 
-pub(super) async fn run(operator: &mut Operator) {
+/// Starts the agents and forms the cluster.
+pub(super) async fn start(operator: &mut Operator) {
     let world = operator.world.clone();
     world.lock().spawner.spawn(&CancellationToken::new(), tick(world.clone()));
     for index in 0..operator.size {
@@ -97,6 +98,11 @@ pub(super) async fn run(operator: &mut Operator) {
     world.lock().elect();
     operator.wait_until(TRIGGER_MAX, |world| world.log.state().group.leader.is_some()).await;
     heal::form(operator).await;
+}
+
+pub(super) async fn run(operator: &mut Operator) {
+    start(operator).await;
+    let world = operator.world.clone();
     // Repairs must work while a rolled-back setting is pending, which chance alone rarely arranges.
     if world.lock().rng.random_ratio(1, 4) {
         operator.setting = BAD_SETTING;

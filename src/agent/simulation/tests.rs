@@ -4,10 +4,17 @@ use std::{collections::BTreeMap, ops::Range};
 
 use host::problem::AdvisedCommand;
 
-use super::{Report, advice::DEAD_END, operator::Withheld, run, run_without};
+use super::{
+    Report,
+    advice::DEAD_END,
+    operator::Withheld,
+    preparation::{Fault, Moment},
+    run, run_script, run_without,
+    world::BUILT_LATE,
+};
 
 /// The quick run must reach each of these, or its checks would pass without having been tested.
-const REQUIRED_COVERAGE: [&str; 14] = [
+const REQUIRED_COVERAGE: [&str; 15] = [
     "automatic recovery",
     "automatic replacement",
     "failed recovery",
@@ -15,6 +22,7 @@ const REQUIRED_COVERAGE: [&str; 14] = [
     "new leader during a drain",
     "new leader during a recovery",
     "new leader during a step",
+    "prepared data",
     "reboot of all hosts",
     "recovery with pending settings",
     "replacement with pending settings",
@@ -82,6 +90,30 @@ fn missing_advice_fails_a_schedule_r19() {
             violation.is_some() && coverage.contains(DEAD_END) && run(seed).violation.is_none()
         };
         assert!((0..250).any(depends_on_it), "no schedule needs the advice to {kind}");
+    }
+}
+
+#[test]
+fn a_prepared_restore_is_safe_after_a_fault_in_any_phase_r23() {
+    let margin = lineage::REVISION_MARGIN;
+    // The last two columns: whether the restore completes, and whether it builds data after fencing.
+    for (moment, fault, completes, rebuilds) in [
+        (Moment::Building, Fault::Writes(margin), true, false),
+        (Moment::Building, Fault::Writes(5 * margin), true, true),
+        (Moment::Testing, Fault::LeaderCrash, false, false),
+        (Moment::Building, Fault::LeaderCrash, false, false),
+        (Moment::Prepared, Fault::LeaderCrash, false, false),
+        (Moment::Fencing, Fault::LeaderCrash, true, true),
+        (Moment::Switching, Fault::LeaderCrash, true, true),
+        (Moment::Building, Fault::LostHost, false, false),
+        (Moment::Fencing, Fault::LostHost, true, true),
+    ] {
+        for seed in 0..3 {
+            let Report { violation, coverage, .. } =
+                run_script(seed, |_| false, Some((moment, fault)));
+            let found = (violation, coverage.contains("restore"), coverage.contains(BUILT_LATE));
+            assert_eq!(found, (None, completes, rebuilds), "{fault:?} in {moment:?}, seed {seed}");
+        }
     }
 }
 

@@ -42,6 +42,9 @@ pub(super) struct Agent {
     pub(super) crashed: CancellationToken,
 }
 
+/// The coverage label of a directory that was built while the nodes were stopped.
+pub(super) const BUILT_LATE: &str = "data built after fencing";
+
 pub(super) struct World {
     pub(super) rng: StdRng,
     pub(super) spawner: Spawner,

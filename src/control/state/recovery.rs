@@ -136,19 +136,9 @@ impl ControlState {
             if request.manual { "requested by an operator" } else { "started automatically" };
         self.recovery = Some(Recovery {
             id: self.recovery_number,
-            attempt,
-            request: request.clone(),
             started_ms: at_ms,
-            phase: Phase::Gathering,
-            reports: reports.collect(),
-            chosen: None,
-            accepted: [].into(),
-            recorders: [].into(),
-            salvage: None,
-            image: None,
-            built: [].into(),
             timeline: vec![TimelineEvent { at_ms, text: format!("{location}: {}", request.why) }],
-            ended_ms: None,
+            ..Recovery::new(attempt, request.clone(), reports.collect())
         });
         Ok(())
     }

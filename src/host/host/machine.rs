@@ -2,7 +2,7 @@
 
 use base::{ClusterId, Epoch, MemberId};
 use control::Task;
-use lineage::{Attestation, FenceRequest};
+use lineage::{Attestation, Blueprint, FenceRequest};
 use spec::Launch;
 use uuid::Uuid;
 
@@ -21,6 +21,8 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
     ) -> (Result<Attestation, String>, Option<Epoch>);
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient>;
     fn transfer_leadership(&self, leader: &Launch, target: MemberId) -> Result<(), BoxError>;
+    /// Replaces the prepared data directory, or removes it.
+    async fn build_prepared(&self, blueprint: Option<&Blueprint>);
     fn node_names(&self) -> Vec<String>;
     fn running_member(&self, node: &str) -> Option<(ClusterId, MemberId)>;
     fn reset_backoff(&self);

@@ -9,6 +9,7 @@ use control::{
     recovery::{Phase, Recovery, RecoveryEntry},
 };
 use lineage::{Attempt, Choice, EntryId, Fence, FenceRequest, Hold};
+use nix::sys::signal::Signal;
 use records::{Record, record_dir};
 use spec::{Binary, Lineage};
 use supervise::{
@@ -23,6 +24,8 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long stock etcd may take to exit at the switch of a prepared restore.
+const SWITCH_STOP_MAX: Duration = Duration::from_secs(1);
 
 /// Stops the node, promises the attempt and commits the evidence.
 pub(crate) async fn fence(
@@ -32,7 +35,7 @@ pub(crate) async fn fence(
 ) -> Result<String, RecoveryError> {
     let (member, kept) = requested(host, name, request.attempt, Phase::Gathering)?;
     take_over_boot(host, name).await;
-    kept.supervisor.stop().await?;
+    stop(host, name, &kept).await?;
     // No other task can restart the node now, because only one runs per node.
     match &kept.state.borrow().phase {
         Running::Stopped | Running::Held | Running::BackingOff { .. } => {}
@@ -61,6 +64,23 @@ pub(crate) async fn fence(
     let entry = RecoveryEntry::Attested { attempt, member, attestation };
     host.control.commit(Entry::Recovery(entry)).await?;
     Ok(format!("stopped and fenced for cluster generation {}", attempt.epoch))
+}
+
+/// When all members stop at once, stock etcd waits 7 s for a leadership transfer or for writes that
+/// cannot complete. A prepared restore does not wait for that: every acknowledged write is in the WAL.
+async fn stop(host: &Host, name: &str, node: &Node) -> Result<(), RecoveryError> {
+    let is_prepared = host.control.state().recovery.iter().any(|it| it.request.prepared.is_some());
+    let mut stopping = std::pin::pin!(node.supervisor.stop());
+    if is_prepared && stock::is_stock(host, name).await {
+        if let Ok(stopped) = tokio::time::timeout(SWITCH_STOP_MAX, &mut stopping).await {
+            return Ok(stopped?);
+        }
+        if let Running::Stopping(run) = &node.state.borrow().phase {
+            // After a failure, the usual stop timeout applies.
+            run.process.signal(Signal::SIGKILL).unwrap_or_default();
+        }
+    }
+    Ok(stopping.await?)
 }
 
 /// In an adopted cluster, makes the boot sequence start the agent instead of the node, as a restart

@@ -7,13 +7,19 @@
 //!  every agent     Stage ──> DATA.eN.image <─┘ ──> etcd-node restore ──> DATA.eN (WAL.eN)
 //!                  Install: fence opened, record retired, DATA and WAL archived (R4), WAL.eN and DATA.eN renamed into place
 //! ```
+//!
+//! A restore of a serving cluster makes these files beforehand (`prepare`), and the tasks only rename them (`prepared`).
 
+mod bump;
 mod fetch;
 mod image;
 mod import_cache;
 mod install;
 mod leftovers;
+mod member;
 mod numbering;
+mod prepare;
+pub(crate) mod prepared;
 mod seed_log;
 mod stage;
 
@@ -27,15 +33,19 @@ use spec::DataPaths;
 
 use crate::{error::PathError, host::Host, recovery::error::RecoveryError};
 
-pub(crate) use fetch::StageRequest;
+pub use bump::blueprint;
 pub use fetch::image_chunks;
 pub(crate) use image::image;
 pub(crate) use install::install;
 pub(crate) use leftovers::remove_leftovers;
 pub use numbering::recovery_token;
+pub use prepare::{PREPARATION_LEASE, cancel_preparation, prepare, run_preparations};
 pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
 
 pub(crate) use stage::stage;
+
+/// The epoch in the names of prepared files. No generation has it.
+const PREPARED: Epoch = Epoch::new(0);
 
 /// The paths of one node's part in a recovery. They are next to its data directory, or inside it if
 /// that is a mount point, so that installing needs only renames.
@@ -68,11 +78,15 @@ impl RebuildPaths {
     }
 
     fn of(host: &Host, name: &str, choice: &Choice) -> Result<Self, RecoveryError> {
+        Self::in_epoch(host, name, choice.lineage.epoch)
+    }
+
+    fn in_epoch(host: &Host, name: &str, epoch: Epoch) -> Result<Self, RecoveryError> {
         let paths = host.paths_of(name);
         let paths = paths.ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
         let find = |dir: &Path| Directory::find(dir).map_err(PathError::at(dir));
         let log = paths.wal_dir.as_deref().map(find).transpose()?;
-        Ok(Self::new(&paths, find(&paths.data_dir)?, log, choice.lineage.epoch))
+        Ok(Self::new(&paths, find(&paths.data_dir)?, log, epoch))
     }
 
     /// Checks that `agent.toml` allows writing and archiving these directories.

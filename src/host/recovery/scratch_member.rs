@@ -34,7 +34,7 @@ use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use self::{server::Server, stock::StockEtcd};
 use crate::{
     error::BoxError,
-    host::Host,
+    host::{Host, preparation::Cancellation},
     recovery::watched_tool::{self, RECOVERY_RESERVE},
     storage::{scratch::clear_member, v2_keys::v2_keys_in},
 };
@@ -82,6 +82,7 @@ pub(crate) struct ScratchMember {
     restore_flags: Vec<String>,
     /// The disk space that its restore must leave free.
     reserve: u64,
+    cancellation: Cancellation,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -121,6 +122,7 @@ impl ScratchMember {
             disables_auth: false,
             restore_flags: Vec::new(),
             reserve: RECOVERY_RESERVE,
+            cancellation: Cancellation::default(),
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
@@ -141,6 +143,21 @@ impl ScratchMember {
         }
         let restore_flags = cache_flag.into_iter().chain(["--unsafe-no-fsync".to_owned()]);
         Self { restore_flags: restore_flags.collect(), ..self }
+    }
+
+    /// Prepares the test of an image next to a running node.
+    pub(crate) async fn in_preparation(
+        self,
+        host: &Host,
+        cache_flag: Option<String>,
+        cancellation: &Cancellation,
+    ) -> Self {
+        let cache_flag = if has_earlier_node(host).await { None } else { cache_flag };
+        Self {
+            restore_flags: Vec::from_iter(cache_flag),
+            cancellation: cancellation.clone(),
+            ..self
+        }
     }
 
     /// The working directory of a [`Server`]. It holds the data and the sockets.
@@ -205,8 +222,14 @@ impl ScratchMember {
         restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
-        let result = watched_tool::run(&self.program, &restore, &self.data_dir, self.reserve)
-            .and_then(|_| work());
+        let result = watched_tool::run(
+            &self.program,
+            &restore,
+            &self.data_dir,
+            self.reserve,
+            &self.cancellation,
+        )
+        .and_then(|_| work());
         clear_member(&self.data_dir).and(result)
     }
 

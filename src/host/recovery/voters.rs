@@ -65,6 +65,7 @@ pub fn recovery_request(host: &Host, spec: &ClusterSpec) -> Result<RecoveryReque
         confirmed: [].into(),
         restart_failed: true,
         addresses: control::recovery::Addresses::Unchanged,
+        prepared: None,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,

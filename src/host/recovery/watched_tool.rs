@@ -6,6 +6,8 @@ use base::shown_bytes;
 use disk::{Disk, RealDisk};
 use supervise::child;
 
+use crate::host::preparation::Cancellation;
+
 /// What a recovery leaves free on a tight disk: a WAL segment, and room for the agent's records.
 pub const RECOVERY_RESERVE: u64 = 80 << 20;
 
@@ -16,8 +18,12 @@ pub(crate) fn run(
     arguments: &[String],
     output: &Path,
     reserve: u64,
+    cancellation: &Cancellation,
 ) -> io::Result<Vec<u8>> {
     child::tool_while(program, arguments, &|| {
+        if cancellation.is_cancelled() {
+            return Err(io::Error::new(io::ErrorKind::Interrupted, "the restore was cancelled"));
+        }
         let free = output.ancestors().find_map(|dir| RealDisk.free_bytes(dir).ok());
         if free.is_none_or(|free| free >= reserve) {
             return Ok(());

@@ -51,13 +51,24 @@ pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
 
 /// Reads a file in chunks on a blocking thread, with backpressure.
 pub fn read_chunks(file: Box<dyn DiskFile>) -> Chunks {
+    read_encoded(file, 0, |chunk| Ok(chunk.into()))
+}
+
+type Encode = fn(Vec<u8>) -> io::Result<Bytes>;
+
+/// Like [`read_chunks`], from an offset.
+pub(crate) fn read_encoded(file: Box<dyn DiskFile>, offset: u64, encode: Encode) -> Chunks {
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::task::spawn_blocking(move || send(&*file, &sender));
+    tokio::task::spawn_blocking(move || send(&*file, offset, encode, &sender));
     chunks
 }
 
-fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
-    let mut offset = 0;
+fn send(
+    file: &dyn DiskFile,
+    mut offset: u64,
+    encode: Encode,
+    to: &mpsc::Sender<io::Result<Bytes>>,
+) {
     loop {
         let mut chunk = vec![0; CHUNK_BYTES];
         let count = match file.read_at(&mut chunk, offset) {
@@ -70,7 +81,7 @@ fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
         };
         chunk.truncate(count);
         offset += u64::try_from(count).unwrap_or(u64::MAX);
-        if count == 0 || to.blocking_send(Ok(chunk.into())).is_err() {
+        if count == 0 || to.blocking_send(encode(chunk)).is_err() {
             return;
         }
     }

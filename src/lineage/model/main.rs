@@ -4,6 +4,8 @@
 mod attempt;
 mod evidence;
 mod explorer;
+#[cfg(test)]
+mod preparation;
 mod progress;
 mod salvage;
 mod scenario;

@@ -30,27 +30,32 @@ pub fn report_restored_ttls(
     reporter: &mut dyn Reporter,
 ) {
     match leases_of_unknown_ttl(disk, snapshot) {
-        Ok(ids) if ids.is_empty() => {}
-        Ok(ids) => {
-            let mut shown: Vec<String> =
-                ids.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
-            if ids.len() > LEASES_SHOWN {
-                shown.push(format!("and {} more", ids.len() - LEASES_SHOWN));
-            }
-            if let Some(ttl) = ttl {
-                return reporter.error(&format!(
-                    "These leases have no recorded TTL and are restored with {ttl} s: {}.",
-                    shown.join(", ")
-                ));
-            }
-            reporter.error(&format!(
-                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. To let them expire, pass `--unknown-lease-ttl TIME` to `etcd-manager restore`. After a restore without it, remove each with `etcd-manager ctl lease revoke ID`.",
-                shown.join(", ")
-            ));
-        }
+        Ok(ids) => report_leases(&ids, ttl, reporter),
         Err(error) => reporter.error(&format!(
             "warning: cannot check the lease TTLs in {}: {error}",
             snapshot.display()
         )),
     }
+}
+
+/// Like [`report_restored_ttls`], for known IDs.
+pub(crate) fn report_leases(ids: &[i64], ttl: Option<i64>, reporter: &mut dyn Reporter) {
+    if ids.is_empty() {
+        return;
+    }
+    let mut shown: Vec<String> =
+        ids.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
+    if ids.len() > LEASES_SHOWN {
+        shown.push(format!("and {} more", ids.len() - LEASES_SHOWN));
+    }
+    if let Some(ttl) = ttl {
+        return reporter.error(&format!(
+            "These leases have no recorded TTL and are restored with {ttl} s: {}.",
+            shown.join(", ")
+        ));
+    }
+    reporter.error(&format!(
+                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. To let them expire, pass `--unknown-lease-ttl TIME` to `etcd-manager restore`. After a restore without it, remove each with `etcd-manager ctl lease revoke ID`.",
+                shown.join(", ")
+            ));
 }

@@ -8,7 +8,9 @@ use backup::{Keyring, Manifest};
 use bucket::Selection;
 use spec::{BackupSpec, ClusterSpec, Loaded, StoreUrl};
 
-use super::{Job, RestoreRequest, form, list_backups, source::RestoreSource, warnings};
+use super::{
+    Job, RestoreRequest, form, list_backups, on_host::Snapshot, source::RestoreSource, warnings,
+};
 use crate::{
     ca_archive,
     certificates::{self, Contact},
@@ -61,8 +63,14 @@ pub(super) async fn onto_new_hosts(
     }
     let (mut agent, host) = Box::pin(job.new_agent(loaded, &source)).await?;
     let nothing = std::future::ready(Ok(()));
-    let restored =
-        job.perform(&mut agent, loaded.clone(), (&source, file), Some(host), nothing, reporter);
+    let restored = job.perform(
+        &mut agent,
+        loaded.clone(),
+        (&source, Snapshot::Local(file)),
+        Some(host),
+        nothing,
+        reporter,
+    );
     let outcome = Box::pin(restored).await?;
     if outcome.code() == OK {
         connect::refresh_context(&mut agent).await;

@@ -23,7 +23,7 @@ use crate::{
 pub(crate) struct Destination(RestoreRequest);
 
 /// A snapshot that has been sent to an agent.
-pub(crate) struct Uploaded(Staged);
+pub(crate) struct Uploaded(Box<Staged>);
 
 impl Uploaded {
     /// The path on the agent's host, which also appears in the recovery's report.
@@ -162,8 +162,15 @@ impl Destination {
         let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
         let host = may_begin(agent, bytes, has_v2_keys, None).await?.host;
         let number = base::unix_ms(environment.clock.wall());
-        let path = upload::upload(agent, &*environment.disk, file, number).await?;
-        Ok(Uploaded(Staged { host, path, bytes }))
+        let path = upload::upload(agent, &*environment.disk, file, number, |_| ()).await?;
+        Ok(Uploaded(Box::new(Staged {
+            host,
+            path,
+            bytes,
+            id: number,
+            recipe: String::new(),
+            is_temporary: true,
+        })))
     }
 
     /// Removes the uploaded snapshot. The agent refuses while a restore may need it.

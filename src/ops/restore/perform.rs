@@ -1,21 +1,23 @@
 //! The steps of a restore after its confirmation.
 
-use std::path::Path;
-
 use control::recovery::{Phase, Recovery};
-use disk::Open;
 use spec::Loaded;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{Duration, sleep, timeout},
+};
 use tonic::transport::Channel;
 use wire::agentpb::{
     EvidenceResponse, HelloRequest, agent_client::AgentClient, progress::Outcome as Verdict,
 };
 
 use super::{
-    Job, RestoreRequest, Staged,
+    Job, Staged,
     admission::{is_needed, last_recovery, may_begin, may_form},
-    form, run_restore,
-    source::{Readable, RestoreSource},
+    form,
+    on_host::Snapshot,
+    run_restore,
+    source::RestoreSource,
     upload,
 };
 use crate::{
@@ -23,11 +25,14 @@ use crate::{
     connect,
     environment::Environment,
     outcome::{Failure, HELD, Outcome, REFUSED},
-    reporter::Reporter,
+    reporter::{Output, Reporter},
 };
 
 const INTERRUPTED: &str =
     "interrupted before anything was restored; run the same command to resume";
+/// How long a leader agent may still commit a restore whose command has disconnected.
+const COMMIT_GRACE: Duration = Duration::from_secs(3);
+const CLEAN_UP_MAX: Duration = Duration::from_secs(10);
 
 impl Job<'_> {
     /// Checks that newly enrolled hosts can restore `source`. Returns an agent, and its host for the
@@ -54,7 +59,7 @@ impl Job<'_> {
         &self,
         agent: &mut AgentClient<Channel>,
         loaded: Loaded,
-        (source, file): (&RestoreSource<'_>, Readable),
+        (source, file): (&RestoreSource<'_>, Snapshot),
         upload_to: Option<String>,
         while_closed: impl Future<Output = Result<(), Failure>>,
         reporter: &mut dyn Reporter,
@@ -73,22 +78,36 @@ impl Job<'_> {
         }
         let staged = async {
             while_closed.await?;
-            let found =
-                last_check(agent, &file.file, source.bytes(), arguments, environment).await?;
-            let mut path = file.file.display().to_string();
-            if let Some(host) = &upload_to {
-                reporter.error(&format!("sending the snapshot to {host}"));
-                let number = base::unix_ms(environment.clock.wall());
-                path = upload::upload(agent, &*environment.disk, &file.file, number).await?;
-            }
-            let bytes = environment.disk.open(&file.file, Open::Read)?.len()?;
-            Ok(Staged { host: found.host, path, bytes })
+            let host = self.last_check(agent, source, &file).await?.host;
+            let id = base::unix_ms(environment.clock.wall());
+            let (path, bytes, is_temporary) = match (&file, &upload_to) {
+                (Snapshot::OnHost(built), _) => (built.file.path.clone(), built.file.bytes, true),
+                (Snapshot::Local(file), Some(host)) => {
+                    // Like the announcement, this goes to standard error even with `--output json`.
+                    reporter.start_progress(Output::Text);
+                    reporter.step(format!("sending the snapshot to {host}"));
+                    let sent = upload::upload(agent, &*environment.disk, &file.file, id, |it| {
+                        reporter.update(it);
+                    });
+                    (sent.await?, file.bytes(environment)?, true)
+                }
+                (Snapshot::Local(file), None) => {
+                    (file.file.display().to_string(), file.bytes(environment)?, file.is_temporary())
+                }
+            };
+            Ok(Staged { host, path, bytes, id, recipe: self.recipe(source), is_temporary })
         };
         let staged = tokio::select! {
             biased;
             _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
             staged = Box::pin(staged) => staged,
-        }?;
+        };
+        reporter.clear();
+        if staged.is_err() && upload_to.is_some() {
+            // If this fails too, the next restore removes the file.
+            drop(timeout(CLEAN_UP_MAX, upload::clear(agent)).await);
+        }
+        let staged = staged?;
         let audited =
             Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter)
                 .await;
@@ -97,21 +116,45 @@ impl Job<'_> {
         clean_up(agent, &done, file, &staged.path, upload_to.is_some(), reporter).await;
         done
     }
+
+    /// Repeats the checks once the snapshot has been written to a file.
+    async fn last_check(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        source: &RestoreSource<'_>,
+        file: &Snapshot,
+    ) -> Result<EvidenceResponse, Failure> {
+        let Self { arguments, environment, .. } = *self;
+        if !arguments.again {
+            refuse_repetition(agent, file, environment).await?;
+        }
+        let has_v2_keys = match file {
+            Snapshot::Local(it) => backup::read_v2_keys(&*environment.disk, &it.file)?.is_some(),
+            Snapshot::OnHost(_) => self.v2(source).is_some(),
+        };
+        may_begin(agent, source.bytes(), has_v2_keys, Some(arguments)).await
+    }
 }
 
 /// Removes the snapshot, unless the restore may still need it.
 async fn clean_up(
     agent: &mut AgentClient<Channel>,
     done: &Result<Outcome, Failure>,
-    file: Readable,
+    file: Snapshot,
     path: &str,
     is_remote: bool,
     reporter: &mut dyn Reporter,
 ) {
     // Without a final result, the recovery may be about to begin.
     let is_over = matches!(done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
-    let may_remove = is_over && !is_needed(agent).await;
-    let is_removed = may_remove && (!is_remote || upload::clear(agent).await.is_ok());
+    if !is_over {
+        sleep(COMMIT_GRACE).await;
+    }
+    let remove =
+        async { !is_needed(agent).await && (!is_remote || upload::clear(agent).await.is_ok()) };
+    let is_removed = timeout(CLEAN_UP_MAX, remove).await == Ok(true);
+    // The agent removes a file that it has built.
+    let Snapshot::Local(file) = file else { return };
     if !is_removed && (is_remote || file.keep().is_some()) {
         reporter.error(&format!(
             "keeping {path} because the restore may still need it; the next restore removes it"
@@ -119,26 +162,11 @@ async fn clean_up(
     }
 }
 
-/// Repeats the checks once the snapshot has been written to a file.
-async fn last_check(
-    agent: &mut AgentClient<Channel>,
-    file: &Path,
-    bytes: u64,
-    arguments: &RestoreRequest,
-    environment: &Environment,
-) -> Result<EvidenceResponse, Failure> {
-    if !arguments.again {
-        refuse_repetition(agent, file, environment).await?;
-    }
-    let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
-    may_begin(agent, bytes, has_v2_keys, Some(arguments)).await
-}
-
 /// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
 /// interrupted, so rerunning that command would discard later writes.
 async fn refuse_repetition(
     agent: &mut AgentClient<Channel>,
-    file: &Path,
+    file: &Snapshot,
     environment: &Environment,
 ) -> Result<(), Failure> {
     let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
@@ -149,7 +177,11 @@ async fn refuse_repetition(
             && Some(last.attempt.epoch) == current_epoch
     });
     let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
-    if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
+    let sha256 = match file {
+        Snapshot::Local(it) => backup::read_snapshot(&*environment.disk, &it.file)?.1.sha256,
+        Snapshot::OnHost(it) => it.file.sha256.clone(),
+    };
+    if sha256 != image.sha256 {
         return Ok(());
     }
     let text = format!(

@@ -13,7 +13,7 @@ use spec::{ClusterSpec, Loaded, tls::BUNDLE_FILE};
 use tonic::transport::Channel;
 use wire::agentpb::{CertificatesRequest, RecoverRequest, agent_client::AgentClient};
 
-use super::{Job, RestoreRequest, admission, form, upload, warnings};
+use super::{Job, RestoreRequest, admission, form, on_host::Snapshot, upload, warnings};
 use crate::{
     backup_setup::open_store,
     ca_archive,
@@ -132,8 +132,14 @@ impl Rebuild<'_> {
         }
         let (mut agent, host) = Box::pin(job.new_agent(&loaded, &source)).await?;
         let trust = Box::pin(self.restore_trust(agent.clone()));
-        let restored =
-            job.perform(&mut agent, loaded, (&source, file), Some(host), trust, reporter);
+        let restored = job.perform(
+            &mut agent,
+            loaded,
+            (&source, Snapshot::Local(file)),
+            Some(host),
+            trust,
+            reporter,
+        );
         let outcome = Box::pin(restored).await?;
         if outcome.code() == OK {
             Box::pin(self.finish(&mut agent, reporter)).await?;

@@ -282,6 +282,10 @@ impl Readable {
         Ok(environment.disk.open(&self.file, Open::Read)?.len()?)
     }
 
+    pub(super) const fn is_temporary(&self) -> bool {
+        self.owner.is_some()
+    }
+
     /// Copies the file if it is the operator's own.
     pub(super) fn into_editable(
         self,

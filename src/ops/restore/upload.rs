@@ -2,32 +2,70 @@
 
 use std::path::Path;
 
+use base::shown_transfer;
 use disk::{Disk, Open};
+use futures::{StreamExt as _, stream};
+use tokio::time::{Duration, Instant, sleep, timeout};
 use tonic::{Code, Status, transport::Channel};
-use wire::agentpb::{StageSnapshotRequest, agent_client::AgentClient};
+use wire::agentpb::{StageSnapshotRequest, StageSnapshotResponse, agent_client::AgentClient};
 
 use crate::outcome::{Failure, REFUSED};
 
-const CHUNK_BYTES: usize = 2 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
+/// Concurrent calls keep a link with a long round trip busy.
+const CHUNKS_AHEAD: usize = 8;
+/// The upload fails if no chunk arrives for this long.
+const STALL_MAX: Duration = Duration::from_secs(90);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns the path of the copy. The recovery verifies its checksum.
 pub(super) async fn upload(
-    agent: &mut AgentClient<Channel>,
+    agent: &AgentClient<Channel>,
     disk: &dyn Disk,
     file: &Path,
     upload: u64,
+    mut report: impl FnMut(&dyn Fn() -> String),
 ) -> Result<String, Failure> {
-    let file = disk.open(file, Open::Read)?;
-    let (total_bytes, mut offset) = (file.len()?, 0);
+    let (file, started) = (disk.open(file, Open::Read)?, Instant::now());
+    let (file, total_bytes) = (&*file, file.len()?);
+    let send_chunk = |offset, is_compressed| async move {
+        let mut plain = vec![0; CHUNK_BYTES];
+        let count = file.read_at(&mut plain, offset)?;
+        plain.truncate(count);
+        let content = if is_compressed { host::compress_chunk(&plain)? } else { plain.into() };
+        let request = StageSnapshotRequest { upload, total_bytes, offset, content, is_compressed };
+        send(agent.clone(), request).await
+    };
+    let stalled = |_elapsed| {
+        Failure::failed(format!(
+            "nothing was changed: cannot send the snapshot to the agent: no progress for {} s. Check the connection, or copy the file to a host and run the command there",
+            STALL_MAX.as_secs()
+        ))
+    };
+    // The first chunk creates the file, and its answer shows whether the agent can decompress.
+    let first = timeout(STALL_MAX, send_chunk(0, false)).await.map_err(stalled)??;
+    let offsets = stream::iter((0..total_bytes).step_by(CHUNK_BYTES).skip(1));
+    let mut rest = offsets
+        .map(|offset| send_chunk(offset, first.accepts_compressed))
+        .buffer_unordered(CHUNKS_AHEAD);
+    let mut sent = CHUNK_BYTES as u64;
+    while timeout(STALL_MAX, rest.next()).await.map_err(stalled)?.transpose()?.is_some() {
+        sent = total_bytes.min(sent + CHUNK_BYTES as u64);
+        report(&|| shown_transfer(sent, total_bytes, started.elapsed()));
+    }
+    Ok(first.path.clone())
+}
+
+/// Repeats the call until the agent answers.
+async fn send(
+    mut agent: AgentClient<Channel>,
+    request: StageSnapshotRequest,
+) -> Result<StageSnapshotResponse, Failure> {
     loop {
-        let mut content = vec![0; CHUNK_BYTES];
-        let count = file.read_at(&mut content, offset)?;
-        content.truncate(count);
-        let request = StageSnapshotRequest { upload, total_bytes, offset, content: content.into() };
-        let path = agent.stage_snapshot(request).await.map_err(refused)?.into_inner().path;
-        offset += count as u64;
-        if count == 0 || offset >= total_bytes {
-            return Ok(path);
+        match agent.stage_snapshot(request.clone()).await {
+            // Only an error of the connection has a source.
+            Err(status) if std::error::Error::source(&status).is_some() => sleep(RETRY_DELAY).await,
+            answer => return answer.map(tonic::Response::into_inner).map_err(refused),
         }
     }
 }

@@ -310,6 +310,12 @@ fn soak_a_restore_whose_staged_directories_are_lost_can_be_repeated() -> Result<
     let staged = |number| hosts.data_dir(number).with_extension("e2");
     let restore = ["restore", "--yes", "--revision", &revision, "--timeout", "90s"];
     let restoring = hosts.run_in_background(&restore);
+    // Building one directory again leaves time between the staging and the installation.
+    let prepared = hosts.data_dir(15).with_extension("e0");
+    wait::until_blocking(SOON, "the directory is prepared", || {
+        fs::metadata(prepared.join("member"))
+    })?;
+    wipe(&prepared)?;
     for number in [16, 17] {
         wait::until_blocking(SOON, "the directory is staged", || fs::metadata(staged(number)))?;
         fs::write(archive(number), "")?;

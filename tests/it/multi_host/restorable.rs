@@ -112,7 +112,10 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     ensure!(said.contains(&phrases::backup::cannot_list_on("10.0.34.15")), "{said}");
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
-    ensure!(ended(&hosts, &restore, 0)?.contains(&phrases::restore::sending_to("10.0.34.15")));
+    let said = ended(&hosts, &restore, 0)?;
+    let has = |phrase| said.contains(phrase);
+    ensure!(has(phrases::restore::PREPARING) && !has(phrases::restore::BUILT_AGAIN), "{said}");
+    ensure!(!has(phrases::restore::SENDING), "{said}");
     check_restored(&hosts, 3)?;
     ensure!(files(&hosts, 15, ".db")?.iter().all(|it| !it.to_string_lossy().contains("upload-")));
     Ok(())

@@ -65,6 +65,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("Keys", "keys", Repeated(keys)),
     ("ReadBackupFile", "read-backup", Repeated(backup_file)),
     ("StageSnapshot", "upload-snapshot", Repeated(upload)),
+    ("BuildSnapshot", "build-snapshot", Repeated(no_details)),
     // Its handler records the operation that it reports.
     ("ReportOperation", "report-operation", Unrecorded),
     ("Audit", "audit", Unrecorded),

@@ -15,7 +15,7 @@ use super::FakeMachine;
 use crate::simulation::{
     etcd::FIRST_ENTRY,
     node::{MemberData, Node},
-    world::{STATE_DIR, World},
+    world::{BUILT_LATE, STATE_DIR, World},
 };
 
 #[derive(Default)]
@@ -111,16 +111,22 @@ impl FakeMachine {
                     return Err("the log is not the one that was chosen".into());
                 }
                 node.disk.image = Some(choice.lineage.epoch);
-                let facts = ImageFacts {
-                    sha256: String::new(),
-                    bytes: 20_480,
-                    revision: 1,
-                    is_unverified: false,
-                };
-                output.text = serde_json::to_string(&facts)?;
+                output.text = serde_json::to_string(&ImageFacts::simulated())?;
             }
             Task::Stage { attempt, choice, from_host, members, .. } => {
                 self.voter(node, *attempt, Phase::Chosen)?;
+                let state = self.control.state();
+                let recovery = state.recovery.as_ref().unwrap();
+                let image = recovery.image.as_ref().unwrap();
+                let blueprint = host::blueprint(&state, recovery, choice, image, members);
+                if host::simulation::claims_prepared(&self.host(), &node.name, choice, &blueprint)
+                    && node.disk.prepared.is_some()
+                {
+                    node.disk.staged = node.disk.prepared.take();
+                    world.coverage.insert("prepared data");
+                    return Ok(output);
+                }
+                world.coverage.insert(BUILT_LATE);
                 let (epoch, source) = (choice.lineage.epoch, world.index_of(from_host));
                 let has_image = |it: usize| {
                     world.can_reach(self.index, it)
@@ -131,8 +137,7 @@ impl FakeMachine {
                     return Err(RecoveryError::ImageMissing.into());
                 }
                 let disk = &mut world.nodes[self.index].disk;
-                (disk.image, disk.staged) =
-                    (Some(epoch), Some((epoch, members.keys().cloned().collect())));
+                (disk.image, disk.staged) = (Some(epoch), Some(blueprint));
             }
             _ => panic!("no schedule should lead to {task:?}"),
         }
@@ -161,8 +166,10 @@ impl FakeMachine {
             return Ok(());
         }
         node.stop();
-        let members = lineage.initial_cluster.iter().map(|(name, _)| name.clone()).collect();
-        if node.disk.staged.take() != Some((epoch, members)) {
+        let members = lineage.initial_cluster.iter().cloned().collect();
+        if node.disk.staged.take().map(|it| (it.lineage.epoch, it.members))
+            != Some((epoch, members))
+        {
             return Err(RecoveryError::NotStaged { path: "staged".into(), cluster, member }.into());
         }
         node.fence = node.fence.as_ref().map(|fence| fence.open(choice));

@@ -157,6 +157,16 @@ impl World {
             lineage.epoch > old.epoch && lineage.cluster_id() != old_id,
             "R9: an identity is reused"
         );
+        let members = self.nodes.iter().filter(|it| lineage.member(&it.name).is_some());
+        let staged = Vec::from_iter(
+            members.filter_map(|it| it.disk.staged.as_ref()).filter(|_| recovery.image.is_some()),
+        );
+        assert!(staged.is_sorted_by(|one, next| one == next), "R23: the new members differ");
+        let seen = self.nodes.iter().map(|it| it.revision.unsigned_abs()).max();
+        assert!(
+            staged.iter().all(|it| Some(it.revision_bump) > seen),
+            "R9: the revision goes back"
+        );
         if recovery.request.restores() {
             return;
         }

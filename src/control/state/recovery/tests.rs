@@ -83,6 +83,7 @@ fn request(state: &ControlState) -> RecoveryRequest {
         confirmed: [].into(),
         restart_failed: true,
         addresses: Addresses::Unchanged,
+        prepared: None,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,

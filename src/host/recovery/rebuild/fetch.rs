@@ -1,48 +1,70 @@
-//! Transfers the recovery image from the seed's agent. The file gets its final name only after its
-//! length and digest are verified.
+//! Gives a host its copy of the recovery image, from its own backups or from the seed's agent. The
+//! file gets its final name only after its length and digest are verified.
 
-use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc};
+use std::{
+    future::ready,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use control::recovery::Phase;
-use disk::{Disk, DiskFile, Open};
-use lineage::{Attempt, Choice};
+use control::recovery::{Image, Phase, Recovery};
+use disk::{Disk, Open};
+use futures::{FutureExt as _, StreamExt as _};
+use lineage::{Attempt, Blueprint};
 use wire::agentpb::ImageRequest;
 
 use crate::{
     error::PathError,
-    host::Host,
+    host::{
+        Host,
+        preparation::{Cancellation, Preparation},
+    },
     recovery::{
         error::RecoveryError,
-        rebuild::{RebuildPaths, is_accepted},
+        rebuild::{PREPARED, RebuildPaths, is_accepted, seed_log::Salvager},
     },
-    storage::transfer::{Chunks, TransferError, digest, read_chunks, write_chunks},
+    storage::{
+        resume::{compress_chunk, resuming},
+        transfer::{Chunks, TransferError, digest, read_chunks, read_encoded, write_chunks},
+    },
 };
 
 /// Suffix of an incomplete file.
 pub(crate) const PART: &str = ".part";
 
-/// The parameters of `Task::Stage`.
-#[derive(Debug, Clone)]
-pub(crate) struct StageRequest {
-    /// The host that has the image.
-    pub(crate) from_host: String,
-    /// The image's digest.
-    pub(crate) sha256: String,
-    /// The image's length.
-    pub(crate) bytes: u64,
-    /// The members of the new generation, with their peer URLs.
-    pub(crate) members: BTreeMap<String, Vec<String>>,
+/// The operation whose image is needed.
+#[derive(Clone, Copy)]
+pub(super) enum ImageSource<'a> {
+    Recovery(Attempt),
+    Preparation(&'a Preparation),
 }
 
-/// Streams the image of `attempt` to another agent.
+/// Streams an image to another agent. The chunks are compressed if the request has an offset.
 ///
 /// # Errors
 /// The attempt is not in progress, this host is not the seed's, or the file cannot be opened.
-pub fn image_chunks(host: &Host, attempt: Attempt) -> Result<Chunks, RecoveryError> {
-    open(host, attempt).map(read_chunks)
+pub fn image_chunks(host: &Host, request: &ImageRequest) -> Result<Chunks, RecoveryError> {
+    let image = match request.preparation {
+        Some(id) => of_preparation(host, id)?,
+        None => of_attempt(host, serde_json::from_str(&request.attempt)?)?,
+    };
+    let file = host.settings.disk.open(&image, Open::Read).map_err(PathError::at(&image))?;
+    Ok(match request.offset {
+        Some(offset) => read_encoded(file, offset, |chunk| compress_chunk(&chunk)),
+        None => read_chunks(file),
+    })
 }
 
-fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryError> {
+fn of_preparation(host: &Host, id: u64) -> Result<PathBuf, RecoveryError> {
+    let job = host.preparation.borrow().clone();
+    let job = job.filter(|it| it.request.id == id && it.report.lock().image.is_some());
+    let request = &job.as_ref().ok_or(RecoveryError::ImageMissing)?.request;
+    let seed = request.voters.get(&request.choice.seed).ok_or(RecoveryError::SeedNotVoter)?;
+    Ok(RebuildPaths::in_epoch(host, &seed.node, PREPARED)?.image)
+}
+
+fn of_attempt(host: &Host, attempt: Attempt) -> Result<PathBuf, RecoveryError> {
     let state = host.control.state();
     let recovery = state.recovery.as_ref().filter(|it| it.attempt == attempt);
     let recovery = recovery.filter(|it| it.phase == Phase::Chosen);
@@ -53,66 +75,122 @@ fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryErro
         return Err(RecoveryError::SeedElsewhere { host: location.host.clone() });
     }
     is_accepted(host, &location.node, attempt, choice)?;
-    let image = RebuildPaths::of(host, &location.node, choice)?.image;
-    Ok(host.settings.disk.open(&image, Open::Read).map_err(PathError::at(&image))?)
+    Ok(RebuildPaths::of(host, &location.node, choice)?.image)
 }
 
-/// Returns the path of a verified local copy of the image, downloading it if necessary.
-pub(crate) async fn fetch(
-    host: &Arc<Host>,
+/// Returns the path of a verified local copy of the image, making one if necessary.
+pub(super) async fn fetch(
+    host: &Host,
     name: &str,
-    rebuild: &RebuildPaths,
-    attempt: Attempt,
-    choice: &Choice,
-    desired: &StageRequest,
+    recovery: &Recovery,
+    desired: &Image,
+    blueprint: &Blueprint,
+    salvager: &dyn Salvager,
 ) -> Result<PathBuf, RecoveryError> {
     let disk = host.settings.disk.clone();
-    let own = host.name().unwrap_or_default();
-    if desired.from_host == own {
-        let state = host.control.state();
-        let voters = state.recovery.as_ref().map(|recovery| &recovery.request.voters);
-        let seed = voters.and_then(|voters| voters.get(&choice.seed));
-        let seed = seed.ok_or(RecoveryError::SeedNotVoter)?;
+    let choice = recovery.choice().ok_or(RecoveryError::NoSeed)?;
+    if desired.host == host.name().unwrap_or_default() {
+        let seed = recovery.request.voters.get(&choice.seed).ok_or(RecoveryError::SeedNotVoter)?;
         let image = RebuildPaths::of(host, &seed.node, choice)?.image;
-        // The generation opens only after the seed's task has checked the digest of this file.
+        // The generation opens only after the seed's host has checked the digest of this file.
         // Every restore also verifies the checksum at its end.
-        if name != seed.node && desired.members.contains_key(&seed.node) && image.exists() {
+        if name != seed.node && blueprint.members.contains_key(&seed.node) && image.exists() {
             return Ok(image);
         }
         return existing_image(disk, image, desired).await?.ok_or(RecoveryError::ImageMissing);
     }
-    if let Some(image) = existing_image(disk.clone(), rebuild.image.clone(), desired).await? {
-        return Ok(image);
+    let rebuild = RebuildPaths::of(host, name, choice)?;
+    if existing_image(disk, rebuild.image.clone(), desired).await?.is_none() {
+        let recipe = recovery.request.snapshot.as_ref().map_or("", |it| &it.recipe);
+        let source = ImageSource::Recovery(recovery.attempt);
+        obtain(host, &rebuild, desired, source, recipe, salvager).await?;
     }
-    let others = host.others.as_ref().ok_or(RecoveryError::NoPeers)?;
-    let from = &desired.from_host;
-    let spec = host.spec()?;
-    let address =
-        host.address_of(from, spec.as_deref()).ok_or(RecoveryError::SeedAddressUnknown)?;
-    let request = ImageRequest {
-        group: host.control.membership().map_or(0, |(_, group)| group),
-        min_index: host.control.state().applied,
-        attempt: serde_json::to_string(&attempt)?,
-    };
-    let failed = |error| RecoveryError::Fetch { host: from.clone(), error };
-    let incoming = others.image(from.clone(), address, request).await;
-    let incoming = incoming.map_err(|error| failed(TransferError::Interrupted(error)))?;
+    Ok(rebuild.image)
+}
+
+/// Writes the image. It is downloaded unless this host's backups yield exactly the same file.
+pub(super) async fn obtain(
+    host: &Host,
+    rebuild: &RebuildPaths,
+    desired: &Image,
+    source: ImageSource<'_>,
+    recipe: &str,
+    salvager: &dyn Salvager,
+) -> Result<(), RecoveryError> {
+    let disk = host.settings.disk.clone();
     let mut part = rebuild.image.clone().into_os_string();
     part.push(PART);
     let part = PathBuf::from(part);
-    let expected = (desired.sha256.clone(), desired.bytes);
-    write_chunks(disk.clone(), part.clone(), incoming, Some(expected)).await.map_err(failed)?;
+    let mut has_copy = false;
+    if !recipe.is_empty() {
+        let _activity = host.activities.start("unpacking its backup", &part, desired.bytes);
+        disk.remove_file(&part).unwrap_or_default();
+        match salvager.unpack(recipe, &part).await {
+            Ok(()) => {
+                has_copy = existing_image(disk.clone(), part.clone(), desired).await?.is_some();
+            }
+            Err(error) => tracing::info!("cannot restore from this host's backups: {error}"),
+        }
+    }
+    if !has_copy {
+        Box::pin(download(host, &part, desired, source)).await?;
+    }
     let image = rebuild.image.clone();
-    let named = tokio::task::spawn_blocking(move || disk.rename(&part, &image)).await;
-    named?.map_err(|error| failed(error.into()))?;
-    Ok(rebuild.image.clone())
+    Ok(tokio::task::spawn_blocking(move || disk.rename(&part, &image)).await??)
+}
+
+async fn download(
+    host: &Host,
+    to: &Path,
+    desired: &Image,
+    source: ImageSource<'_>,
+) -> Result<(), RecoveryError> {
+    let others = host.others.as_ref().ok_or(RecoveryError::NoPeers)?;
+    let (from, spec) = (&desired.host, host.spec()?);
+    let address =
+        host.address_of(from, spec.as_deref()).ok_or(RecoveryError::SeedAddressUnknown)?;
+    let (attempt, preparation, cancellation) = match source {
+        ImageSource::Recovery(it) => (serde_json::to_string(&it)?, None, Cancellation::default()),
+        ImageSource::Preparation(it) => {
+            (String::new(), Some(it.request.id), it.cancellation.clone())
+        }
+    };
+    let open = |offset| {
+        let request = ImageRequest {
+            group: host.control.membership().map_or(0, |(_, group)| group),
+            min_index: host.control.state().applied,
+            attempt: attempt.clone(),
+            offset: Some(offset),
+            preparation,
+        };
+        if cancellation.is_cancelled() {
+            return ready(Ok(futures::stream::empty().boxed())).boxed();
+        }
+        others.image(from.clone(), address.clone(), request)
+    };
+    let failed = |error| RecoveryError::Fetch { host: from.clone(), error };
+    // While the nodes are stopped, the leader agent decides whether to wait for an absent seed.
+    let first = match open(0).await {
+        Err(error) if preparation.is_none() => {
+            return Err(failed(TransferError::Interrupted(error)));
+        }
+        first => first.ok(),
+    };
+    let _activity = host.activities.start("downloading the snapshot", to, desired.bytes);
+    let incoming =
+        resuming(first, open).take_while(|_| ready(!cancellation.is_cancelled())).boxed();
+    let expected = Some((desired.sha256.clone(), desired.bytes));
+    write_chunks(host.settings.disk.clone(), to.to_owned(), incoming, expected)
+        .boxed()
+        .await
+        .map_err(failed)
 }
 
 /// Returns `path` if the file exists and has the expected length and digest.
 async fn existing_image(
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    desired: &StageRequest,
+    desired: &Image,
 ) -> Result<Option<PathBuf>, RecoveryError> {
     let (sha256, bytes) = (desired.sha256.clone(), desired.bytes);
     let inspected = tokio::task::spawn_blocking(move || {

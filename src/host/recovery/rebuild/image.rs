@@ -23,8 +23,9 @@ use crate::{
             RebuildPaths,
             fetch::PART,
             import_cache, is_accepted,
+            member::check_space,
+            prepared,
             seed_log::{ImageFacts, Salvager, SeedLog},
-            stage::check_space,
         },
         scratch_member::{ScratchMember, stock::StockEtcd},
         watched_tool::RECOVERY_RESERVE,
@@ -50,20 +51,28 @@ pub(crate) async fn image(
     is_accepted(host, name, attempt, choice)?;
     let rebuild = RebuildPaths::of(host, name, choice)?;
     rebuild.is_allowed(host)?;
+    if let Some(facts) = prepared::take_image(host, name, choice) {
+        return Ok(serde_json::to_string(&facts)?);
+    }
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
+    let _activity;
     let made = match source(host, &rebuild, choice) {
         StoppedMember::Snapshot(path) => {
             // `take` reports an unreadable file.
             let bytes = RealDisk.open(&path, Open::Read).and_then(|file| file.len()).ok();
+            let total = bytes.unwrap_or(0);
+            _activity = host.activities.start("testing the snapshot", &rebuild.verified, total);
             let cache = bytes.and_then(|it| import_cache::flag(host, choice, it));
             let member = member.in_recovery(host, cache).await;
             tokio::task::spawn_blocking(move || {
-                take(&path, &rebuild, &member)
+                take(&path, &rebuild, &member, false)
                     .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
             })
         }
         StoppedMember::Log(log) => {
+            let total = disk::dir_bytes(&rebuild.paths.data_dir).unwrap_or(0);
+            _activity = host.activities.start("writing the recovered database", log.draft(), total);
             // Older agents can neither read a salvage record nor wait for a deferred verification.
             let is_current = host.control.state().group.understands(SALVAGE_VERSION);
             let facts = if is_current {
@@ -95,14 +104,21 @@ enum StoppedMember {
     Snapshot(PathBuf),
 }
 
-/// Verifies a snapshot file and copies it to the image's path.
-fn take(path: &Path, rebuild: &RebuildPaths, member: &ScratchMember) -> io::Result<ImageFacts> {
+/// Verifies a snapshot file and copies or links it to the image's path.
+pub(super) fn take(
+    path: &Path,
+    rebuild: &RebuildPaths,
+    member: &ScratchMember,
+    may_link: bool,
+) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
     // A replaced disk lacks the parent directories too.
     make_parents(&RealDisk, &rebuild.image)?;
     check_space(rebuild, bytes.saturating_add(RECOVERY_RESERVE)).map_err(io::Error::other)?;
     let revision = member.carry_out(path, async |_| ())?.0.revision;
-    if path != rebuild.image {
+    if may_link && std::fs::hard_link(path, &rebuild.image).is_ok() {
+        RealDisk.open(&rebuild.image, Open::Read)?.sync()?;
+    } else if path != rebuild.image {
         let mut part = rebuild.image.clone().into_os_string();
         part.push(PART);
         disk::copy(&RealDisk, path, Path::new(&part))?;

@@ -24,15 +24,23 @@ pub(super) fn path(host: &Host, choice: &Choice) -> Option<PathBuf> {
     let (_, voter) = local.min_by_key(|(member, _)| **member != choice.seed)?;
     let rebuild = RebuildPaths::of(host, &voter.node, choice).ok()?;
     rebuild.is_allowed(host).ok()?;
-    let mut path = rebuild.image.into_os_string();
+    Some(next_to(&rebuild))
+}
+
+pub(super) fn next_to(rebuild: &RebuildPaths) -> PathBuf {
+    let mut path = rebuild.image.clone().into_os_string();
     path.push(SUFFIX);
-    Some(path.into())
+    path.into()
 }
 
 /// The flag for `etcd-node restore`, unless a new cache could take disk space that the members need.
 pub(super) fn flag(host: &Host, choice: &Choice, image_bytes: u64) -> Option<String> {
+    flag_for(host, &path(host, choice)?, image_bytes)
+}
+
+pub(super) fn flag_for(host: &Host, path: &Path, image_bytes: u64) -> Option<String> {
     // The node's user may own the directory.
-    let path = path(host, choice).filter(|path| !path.is_symlink())?;
+    let path = Some(path).filter(|path| !path.is_symlink())?;
     // Every node, the test member and the cache.
     let copies = host.nodes().len() as u64 + 2;
     // A replaced disk lacks the parent directories.

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
+use base::Epoch;
 use control::{
     ControlState,
     recovery::{Phase, Recovery},
@@ -17,7 +18,7 @@ use crate::{
     host::Host,
     recovery::{
         error::RecoveryError,
-        rebuild::{RebuildPaths, import_cache},
+        rebuild::{PREPARED, RebuildPaths, import_cache},
     },
     storage::{
         scratch::{clear, clear_member},
@@ -27,12 +28,14 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The suffixes of an image and of its drafts (docs/on-disk.md).
-const IMAGE_SUFFIXES: [&str; 8] = [
+const IMAGE_SUFFIXES: [&str; 10] = [
     "",
     ".part",
     ".part.store",
     ".part.unfinished",
     ".part.v2",
+    ".part.base",
+    ".part.ttl",
     ".next",
     ".backup",
     import_cache::SUFFIX,
@@ -59,7 +62,7 @@ pub(crate) async fn remove_leftovers(host: &Arc<Host>) {
                 if handled.contains(&key) || !is_unused() {
                     continue;
                 }
-                if let Err(error) = remove_of_node(host, &node, choice).await {
+                if let Err(error) = remove_of_node(host, &node, choice.lineage.epoch).await {
                     tracing::warn!(node, "cannot remove the unused files of a recovery: {error}");
                 }
                 handled.insert(key);
@@ -104,17 +107,21 @@ fn is_released(host: &Host, node: &str, choice: &Choice) -> bool {
     fence.is_ok_and(|fence| !fence.is_some_and(is_in_use))
 }
 
-async fn remove_of_node(
-    host: &Arc<Host>,
-    node: &str,
-    choice: &Choice,
-) -> Result<(), RecoveryError> {
-    let (host, node, choice) = (host.clone(), node.to_owned(), choice.clone());
+pub(super) async fn remove_prepared(host: &Arc<Host>, node: &str) -> Result<(), RecoveryError> {
+    match remove_of_node(host, node, PREPARED).await {
+        // Nothing is prepared in such a directory.
+        Err(RecoveryError::NotAllowed(_)) => Ok(()),
+        result => result,
+    }
+}
+
+async fn remove_of_node(host: &Arc<Host>, node: &str, epoch: Epoch) -> Result<(), RecoveryError> {
+    let (host, node) = (host.clone(), node.to_owned());
     let removed = tokio::task::spawn_blocking(move || -> Result<(), RecoveryError> {
         if host.paths_of(&node).is_none() {
             return Ok(());
         }
-        let rebuild = RebuildPaths::of(&host, &node, &choice)?;
+        let rebuild = RebuildPaths::in_epoch(&host, &node, epoch)?;
         rebuild.is_allowed(&host)?;
         let in_use: Vec<DataPaths> =
             host.nodes().keys().filter_map(|name| host.paths_of(name)).collect();
@@ -146,7 +153,7 @@ fn remove(rebuild: &RebuildPaths, in_use: &[DataPaths]) -> io::Result<()> {
 }
 
 /// A restore writes term 1, and a member serves only after an election has raised it.
-fn may_have_served(staged: &DataPaths) -> io::Result<bool> {
+pub(super) fn may_have_served(staged: &DataPaths) -> io::Result<bool> {
     if !wal::exists(&RealDisk, &staged.log())? {
         return RealDisk.exists(&staged.data_dir.join("member"));
     }
@@ -155,7 +162,6 @@ fn may_have_served(staged: &DataPaths) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use base::Epoch;
     use disk::Directory;
     use wal::{Wal, WalConfig};
     use wire::{raftpb::HardState, walpb};

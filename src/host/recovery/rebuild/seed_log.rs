@@ -27,6 +27,14 @@ pub struct ImageFacts {
     pub is_unverified: bool,
 }
 
+#[cfg(feature = "simulation")]
+impl ImageFacts {
+    #[must_use]
+    pub const fn simulated() -> Self {
+        Self { sha256: String::new(), bytes: 20_480, revision: 1, is_unverified: false }
+    }
+}
+
 /// The output of `etcd-node image`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LogImage {
@@ -62,7 +70,7 @@ impl SeedLog {
         arguments.extend(until.map(|revision| format!("--until-revision={revision}")));
         let draft = self.draft.clone();
         let output = tokio::task::spawn_blocking(move || {
-            watched_tool::run(&program, &arguments, &draft, RECOVERY_RESERVE)
+            watched_tool::run(&program, &arguments, &draft, RECOVERY_RESERVE, &Default::default())
         });
         Ok(serde_json::from_slice(&output.await.map_err(io::Error::other)??)?)
     }
@@ -76,4 +84,7 @@ pub trait Salvager: Send + Sync {
         attempt: Attempt,
         log: &'a SeedLog,
     ) -> BoxFuture<'a, Result<ImageFacts, BoxError>>;
+
+    /// Writes the snapshot that `recipe` describes to a new file, from this host's own backups.
+    fn unpack<'a>(&'a self, recipe: &'a str, to: &'a Path) -> BoxFuture<'a, Result<(), BoxError>>;
 }

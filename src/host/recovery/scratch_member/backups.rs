@@ -85,6 +85,7 @@ pub fn try_snapshot(
         disables_auth: true,
         restore_flags: Vec::new(),
         reserve: DISK_RESERVE,
+        cancellation: Default::default(),
         data_dir: dir.join("test-member"),
         socket: PathBuf::new(),
         log: dir.join(SNAPSHOT_LOG),

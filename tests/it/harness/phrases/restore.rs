@@ -7,6 +7,9 @@ pub(crate) const BACKUP_NOT_CHECKED: &str = "does not test the backup";
 pub(crate) const AWAITS_ENROLMENT: &str = "wait for enrolment";
 pub(crate) const READING: &str = "Reading the backed-up state";
 pub(crate) const CHECKING_HOSTS: &str = "checking all hosts";
+pub(crate) const PREPARING: &str = "while the cluster serves";
+pub(crate) const BUILT_AGAIN: &str = "building it again";
+pub(crate) const SENDING: &str = "sending the snapshot to";
 pub(crate) const CANCELLED: &str = "interrupted before any node was stopped";
 pub(crate) const ALREADY_LATEST: &str = "already has the latest state";
 pub(crate) const REVISION_TOO_OLD: &str = "has that revision or an earlier one";
@@ -37,10 +40,6 @@ pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {
 
 pub(crate) fn last_revision_of_epoch(epoch: impl Display) -> String {
     format!("the last recorded revision of epoch {epoch} is ")
-}
-
-pub(crate) fn sending_to(host: impl Display) -> String {
-    format!("sending the snapshot to {host}")
 }
 
 pub(crate) fn may_keep_running(node: impl Display) -> String {

@@ -1,0 +1,190 @@
+//! Restores that are prepared while the cluster serves: their traffic, their failures, and slow links.
+#![expect(clippy::disallowed_methods, reason = "simulates an operator's file and a link failure")]
+
+use std::{fs, thread, time::Duration};
+
+use anyhow::{Result, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+use super::SOON;
+use crate::harness::{
+    hosts::{Build, Hosts, OPERATOR, Profile, joined},
+    manager::processes_of,
+    oracle::Kind,
+    phrases::restore::{BUILT_AGAIN, PREPARING},
+    release::Release,
+    safety::ensure_safety,
+    switch::{Link, Switch},
+    values, wait,
+};
+
+const MB: u64 = 1_000_000;
+const MEGABYTES: u64 = 10;
+
+/// Returns the revision before a write that a restore must undo. It lies after the last backup.
+fn fill(hosts: &Hosts) -> Result<String> {
+    hosts.fill("/app/old/", MEGABYTES - 1)?;
+    hosts.succeed(&["backup", "create"])?;
+    let revision = hosts.fill("/app/new/", 1)?;
+    hosts.etcdctl(&["put", "/app/bad", "write"])?;
+    Ok(revision.to_string())
+}
+
+fn check_keys(hosts: &Hosts, is_restored: bool) -> Result<()> {
+    for number in &hosts.numbers {
+        let keys = wait::until_blocking(SOON, "the member serves", || {
+            let keys = hosts.etcdctl_as(
+                "app",
+                &[*number],
+                &["get", "/app/", "--prefix", "--keys-only"],
+            )?;
+            ensure!(keys.code == 0, "{keys:?}");
+            Ok(keys.out.matches("/app/").count() as u64)
+        })?;
+        let expected = MEGABYTES * values::KEYS_PER_MB + u64::from(!is_restored);
+        ensure_safety!(keys == expected, "host {number} has {keys} of {expected} keys");
+    }
+    Ok(())
+}
+
+fn await_no_files(hosts: &Hosts) -> Result<()> {
+    let none = "! find /var/lib /var/backups -name '*.e[0-9]*' -o -name 'upload-*.db*' | grep .";
+    wait::until_blocking(SOON, "the temporary files are removed", || {
+        hosts.numbers.iter().try_for_each(|number| hosts.shell(*number, none))
+    })
+}
+
+fn await_file(hosts: &Hosts, number: u8, extension: &str) -> Result<()> {
+    let file = hosts.data_dir(number).with_extension(extension);
+    wait::until_blocking(SOON, extension, || fs::metadata(&file).map(drop))
+}
+
+fn pids(hosts: &Hosts) -> Result<Vec<i32>> {
+    hosts.numbers.iter().map(|number| hosts.node_pid(*number)).collect()
+}
+
+fn fails_cleanly_and_then_restores(server: Kind) -> Result<()> {
+    let mut hosts = Hosts::with_auth(Profile::of(server))?;
+    let (switch, revision, before) = (hosts.network.switch()?, fill(&hosts)?, pids(&hosts)?);
+    let spec = hosts.spec().display().to_string();
+    let restore = ["restore", "-f", &spec, "--yes", "--revision", &revision];
+
+    let obstacle = hosts.data_dir(17).with_extension("e0");
+    fs::create_dir_all(obstacle.join("notes"))?;
+    let failed = hosts.run(&restore)?;
+    ensure!(failed.code == 1 && failed.err.contains("notes"), "{failed:?}");
+    fs::remove_dir(obstacle.join("notes"))?;
+    // The agent may already have removed the empty directory.
+    drop(fs::remove_dir(&obstacle));
+    await_no_files(&hosts)?;
+
+    let restoring = hosts.run_in_background(&restore);
+    await_file(&hosts, 15, "e0.image")?;
+    for (pid, _) in processes_of(std::slice::from_ref(&spec))? {
+        kill(Pid::from_raw(pid), Signal::SIGINT)?;
+    }
+    assert_eq!(joined(restoring)?.code, 6);
+    await_no_files(&hosts)?;
+
+    let (leader, restoring) = (hosts.leader()?, hosts.run_in_background(&restore));
+    await_file(&hosts, 16, "e0")?;
+    hosts.kill_agent(leader);
+    ensure!(joined(restoring)?.code != 0);
+    hosts.start_agent(leader)?;
+    await_no_files(&hosts)?;
+    ensure_safety!(pids(&hosts)? == before, "a preparation has restarted a node");
+    check_keys(&hosts, false)?;
+
+    hosts.await_converged(15)?;
+    switch.take_traffic();
+    let restoring = hosts.run_in_background(&[&restore[..], &["--no-backup"]].concat());
+    await_file(&hosts, 16, "e0")?;
+    let traffic = switch.take_traffic();
+    let output = joined(restoring)?;
+    ensure!(output.code == 0 && !output.out.contains(BUILT_AGAIN), "{output:?}");
+    // The compressed snapshot has 3 MB.
+    ensure!(traffic.bytes(|it| it.from == OPERATOR || it.to == OPERATOR) < MB / 2, "{traffic:?}");
+    ensure!(traffic.bytes(|it| it.to == 16) < 2 * MB, "{traffic:?}");
+    check_keys(&hosts, true)?;
+    await_no_files(&hosts)
+}
+
+#[test]
+fn soak_a_failed_preparation_leaves_etcd_node_untouched_r23() -> Result<()> {
+    fails_cleanly_and_then_restores(Kind::Ours)
+}
+
+#[test]
+fn soak_a_failed_preparation_leaves_stock_etcd_untouched_r23() -> Result<()> {
+    fails_cleanly_and_then_restores(Kind::Real37)
+}
+
+/// Disconnects `cut` for 5 s once 2 MB have gone from one machine to another. Returns those bytes.
+fn interrupt(hosts: &Hosts, switch: &Switch, route: (u8, u8), cut: u8) -> Result<u64> {
+    let mut sent = 0;
+    wait::until_blocking(2 * SOON, "the transfer is under way", || {
+        sent += switch.take_traffic().bytes(|it| (it.from, it.to) == route);
+        if sent > 2 * MB { Ok(()) } else { Err(sent) }
+    })?;
+    hosts.network.cut(cut)?;
+    thread::sleep(Duration::from_secs(5));
+    hosts.network.heal(cut)?;
+    Ok(sent)
+}
+
+#[test]
+fn soak_a_file_is_restored_over_slow_links_that_fail() -> Result<()> {
+    let mut hosts = Hosts::with_auth(Profile::of(Kind::Real37))?;
+    let (switch, revision) = (hosts.network.switch()?, fill(&hosts)?);
+    hosts.succeed(&["backup", "export", "state.db", "--revision", &revision])?;
+    let slow = Link { queue: Duration::from_millis(600), ..Link::new(150, 3) };
+    switch.one_way(&[OPERATOR], &hosts.numbers, slow);
+    switch.one_way(&[15], &[17], slow);
+    switch.take_traffic();
+    let restoring = hosts.run_in_background(&[
+        "restore",
+        "--yes",
+        "--no-backup",
+        "--from-snapshot",
+        "state.db",
+    ]);
+    // Each transfer has 3 MB, so one that is plain or starts again exceeds the limit.
+    let transfers = [((OPERATOR, 15), OPERATOR, "e0.image"), ((15, 17), 17, "e0")];
+    let checked = transfers.into_iter().try_for_each(|(route, cut, next_file)| {
+        let before = interrupt(&hosts, &switch, route, cut)?;
+        await_file(&hosts, route.1, next_file)?;
+        let sent = before + switch.take_traffic().bytes(|it| (it.from, it.to) == route);
+        ensure!(sent < 5 * MB, "{sent} bytes on {route:?}");
+        Ok(())
+    });
+    let output = joined(restoring)?;
+    ensure!(
+        checked.is_ok() && output.code == 0 && output.err.contains("/s"),
+        "{checked:?}: {output:?}"
+    );
+    check_keys(&hosts, true)?;
+    await_no_files(&hosts)
+}
+
+#[test]
+fn soak_an_older_agent_keeps_the_earlier_order_and_can_return_after_a_preparation() -> Result<()> {
+    let old = Build::Released(Release::Latest);
+    let mut hosts = Hosts::with_auth(Profile { build: old, ..Profile::of(Kind::Ours) })?;
+    hosts.install_on_workstation(Build::This)?;
+    let revision = fill(&hosts)?;
+    // The command uses host 15, which is first old, and then sends its image to an old host.
+    for upgraded in [16, 15, 17] {
+        hosts.exchange(upgraded, Build::This)?;
+        wait::until_blocking(SOON, "the node is upgraded", || hosts.apply())?;
+        let output = hosts.succeed(&["restore", "--yes", "--again", "--revision", &revision])?;
+        ensure!(output.contains(PREPARING) == (upgraded == 17), "{output}");
+        check_keys(&hosts, true)?;
+        hosts.etcdctl(&["put", "/app/bad", "write"])?;
+    }
+    hosts.exchange(16, old)?;
+    wait::until_blocking(SOON, "the node is downgraded", || hosts.apply())?;
+    hosts.await_converged(16).map(drop)
+}
