@@ -273,6 +273,8 @@ type AllowedDirs = FactCache<(u64, Option<PathBuf>), BTreeSet<PathBuf>>;
 pub(crate) struct Backups {
     /// Held while a backup is taken, verified or fetched.
     pub(crate) lock: tokio::sync::Mutex<()>,
+    /// Leads to the backup that is being fetched, if any.
+    pub(crate) copying: Mutex<std::sync::Weak<backup::BackupId>>,
     /// Held while a directory is refilled from other copies, which may be slow. Take it before `lock`.
     pub(crate) refill_lock: tokio::sync::Mutex<()>,
     /// Limits concurrent operations on each backup directory.

@@ -86,6 +86,7 @@ pub(crate) async fn observe_here(
     // A defragmentation holds the turn too, to keep backups out.
     facts.takes_backup =
         cluster.backups.lock.try_lock().is_err() && cluster.space.defragmenting.lock().is_none();
+    facts.copied_backup = cluster.backups.copying.lock().upgrade().map(|id| id.to_string());
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.kits.clone_from(&cluster.backups.kits.lock());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
@@ -453,6 +454,7 @@ mod tests {
             members: fixture.observation.members.clone(),
             reports: Vec::new(),
             takes_backup: false,
+            copied_backup: None,
             lacks_cluster: false,
             recorded: None,
             recorder_warnings: Vec::new(),

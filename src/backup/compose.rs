@@ -1,7 +1,6 @@
 //! Builds the snapshot of a later revision from a backup and its deltas. The result has the format
 //! of `etcdctl snapshot save` and the same rows as the cluster had.
 
-mod compare;
 mod revocations;
 mod superseded;
 
@@ -18,7 +17,6 @@ use disk::{Disk, Open};
 use prost::Message;
 use wire::{leasepb::Lease, mvccpb::KeyValue};
 
-pub use self::compare::has_keys_of;
 use self::{
     revocations::Revocations,
     superseded::{Origin, RowKeys, Superseded},

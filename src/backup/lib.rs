@@ -59,7 +59,7 @@ pub use catalog::{
     RevisionRange, Route, StateRange, TimeError,
 };
 pub use chain::runs;
-pub use compose::{Base, History, has_keys_of};
+pub use compose::{Base, History};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
 pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};

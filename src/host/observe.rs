@@ -333,6 +333,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         reports: Vec::new(),
         vitals: vitals::of_nodes(nodes, sources.state, sources.now),
         takes_backup: false,
+        copied_backup: None,
         lacks_cluster: sources.state.lineage().is_none(),
         uploads: Vec::new(),
         kits: BTreeMap::new(),

@@ -45,6 +45,8 @@ pub(super) async fn fetch_last(
     }
     let id: BackupId = taken.id.parse()?;
     let _guard = dirs.cluster.backups.lock.lock().await;
+    let copying = Arc::new(id);
+    *dirs.cluster.backups.copying.lock() = Arc::downgrade(&copying);
     let (mut outcome, mut faults) = (Fetched::Nothing, Vec::new());
     for store in &dirs.stores {
         let (dir, owned) = (store.dir(), store.clone());

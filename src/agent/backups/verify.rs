@@ -7,11 +7,8 @@ use std::{
     time::Duration,
 };
 
-use backup::{
-    BackupId, History, Manifest, Store, V2Facts, Verified, WatchedDisk, has_keys_of,
-    require_free_space,
-};
-use base::{Revision, VerificationLevel, limits::DISK_RESERVE};
+use backup::{BackupId, History, Manifest, Store, V2Facts, Verified, require_free_space};
+use base::{Revision, VerificationLevel};
 use client::KvHash;
 use control::BackupEntry;
 use host::{ExpectedState, Restored};
@@ -255,7 +252,7 @@ async fn verify_deltas(
     }
     let Some((store, (this, base))) = found else { return Ok(()) };
     let text = format!("verifying the deltas from backup {} to {id}", base.id);
-    let compared = replayed_difference(dirs, store, &base, &this, progress);
+    let compared = replayed_difference(dirs, store, &base, &this);
     let compared = metered::step(progress, text, &dirs.meter, compared).await;
     let cause = match cleared(dirs, compared).await {
         Ok(None) => return Ok(()),
@@ -284,18 +281,8 @@ async fn replayed_difference(
     store: &Store,
     base: &Manifest,
     next: &Manifest,
-    progress: &ProgressSender,
 ) -> Result<Option<String>, Fault> {
     unpack(dirs, store, base, next.id.revision).await?;
-    let (disk, file, expected) =
-        (WatchedDisk::new(dirs.disk(), DISK_RESERVE), dirs.temporary("verified.db"), next.clone());
-    let bytes = base.snapshot.bytes + next.snapshot.bytes;
-    let is_same = dirs.work_on(&dirs.scratch, bytes, move || has_keys_of(&disk, &file, &expected));
-    // A member has just served these keys. In any other case, a second member decides.
-    if matches!(is_same.await, Ok(true)) {
-        return Ok(None);
-    }
-    progress.step("restoring the deltas into a test member".to_owned()).await;
     let compacted = next.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
     Ok(difference(next, &serve(dirs, next.id.revision, compacted).await?, false))
 }

@@ -92,7 +92,11 @@ pub(crate) fn needs_restart(
         && witnesses.count() > voters.len() / 2
         && !voters.iter().any(|other| answers(other) || is_restarting(other))
         && evidence.observation.members.known().is_some()
-        && !evidence.answers.iter().flat_map(|it| &it.facts).any(|it| it.takes_backup)
+        && !evidence
+            .answers
+            .iter()
+            .flat_map(|it| &it.facts)
+            .any(|it| it.takes_backup && it.copied_backup.is_none())
 }
 
 pub(crate) fn is_within_limits(state: &ControlState, now_ms: u64) -> bool {

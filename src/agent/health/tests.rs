@@ -146,6 +146,10 @@ fn a_hung_process_is_restarted_only_on_complete_evidence_r8() {
     let restarts = |it: &Scene| hung::needs_restart(&it.evidence(), &it.state, "n3", MINUTE);
     assert_eq!(Scene::with_hung_n3().verdict(), (vec![ProblemCode::MemberHung], None));
     assert!(restarts(&Scene::with_hung_n3()));
+    let mut copying = Scene::with_hung_n3();
+    copying.facts().takes_backup = true;
+    copying.facts().copied_backup = Some("a backup".into());
+    assert!(restarts(&copying), "a copy between hosts cannot occupy the member");
     let edits: [Edit; 9] = [
         |it| it.vitals("n3").silent_for = MINUTE / 2,
         |it| it.vitals("n3").ready_for = None,

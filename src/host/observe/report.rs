@@ -33,6 +33,9 @@ pub struct HostFacts {
     /// Whether the agent is working on a backup, which may read a member's whole database.
     #[serde(default)]
     pub takes_backup: bool,
+    /// The backup that this work only copies from another host, without reading any member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_backup: Option<String>,
     /// Whether the agent's control state has no cluster, for example because the state was lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_cluster: bool,

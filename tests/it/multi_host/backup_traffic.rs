@@ -10,7 +10,7 @@ use crate::harness::{
     hosts::{BUCKET, Build, Hosts, OPERATOR, Profile},
     note,
     oracle::Kind,
-    phrases::backup::{DELTAS_IN_MEMBER, VERIFYING_DELTAS},
+    phrases::backup::VERIFYING_DELTAS,
     release::Release,
     switch::Switch,
     wait,
@@ -92,10 +92,7 @@ fn each_step_runs_once(server: Kind) -> Result<()> {
     for via in [leader, if leader == 15 { 16 } else { 15 }] {
         switch.take_traffic();
         let (id, output) = back_up(&hosts, via)?;
-        ensure!(
-            output.contains(VERIFYING_DELTAS) && !output.contains(DELTAS_IN_MEMBER),
-            "{output}"
-        );
+        ensure!(output.contains(VERIFYING_DELTAS), "{output}");
         // Two hosts copy the backup, and none downloads deltas.
         let bytes = switch.take_traffic().bytes(|it| {
             it.port != 2379 && [it.from, it.to].iter().all(|end| hosts.numbers.contains(end))

@@ -68,6 +68,7 @@ impl FakeMachine {
             reports: vec![report],
             lacks_cluster: state.lineage().is_none(),
             takes_backup: false,
+            copied_backup: None,
             uploads: Vec::new(),
             kits: [].into(),
             vitals: [].into(),

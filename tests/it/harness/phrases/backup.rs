@@ -22,7 +22,6 @@ pub(crate) const KEPT_AS_MANUAL: &str = "keep: manual backup less than a week ol
 pub(crate) const CREATED_WITH_ERRORS: &str = ", but with errors: ";
 pub(crate) const WITH_ERRORS: &str = "with errors";
 pub(crate) const VERIFYING_DELTAS: &str = "verifying the deltas";
-pub(crate) const DELTAS_IN_MEMBER: &str = "restoring the deltas into a test member";
 pub(crate) const FAILED: &str = "a backup failed: ";
 pub(crate) const PRE_UPGRADE_FAILED: &str = "the pre-upgrade backup failed";
 pub(crate) const DIRECTORY_GONE: &str = "has disappeared";
