@@ -202,7 +202,7 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     let preparations = host::run_preparations(cluster.host.clone(), salvager.clone());
     let context = cluster.clone();
     tasks.spawn_endless("restore preparation", async move {
-        tokio::join!(preparations, crate::backups::remove_built(&context));
+        tokio::join!(preparations, backups::remove_built(&context));
     });
     tasks.spawn_endless("host tasks", host::run_tasks(cluster.host.clone(), salvager));
     tasks.spawn_endless(

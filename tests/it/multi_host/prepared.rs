@@ -188,3 +188,20 @@ fn soak_an_older_agent_keeps_the_earlier_order_and_can_return_after_a_preparatio
     wait::until_blocking(SOON, "the node is downgraded", || hosts.apply())?;
     hosts.await_converged(16).map(drop)
 }
+
+#[test]
+fn soak_a_host_reads_the_bucket_for_the_workstation() -> Result<()> {
+    let mut hosts = Hosts::with_auth(Profile::of(Kind::Ours))?;
+    let (_s3, switch) = (hosts.add_bucket()?, hosts.network.switch()?);
+    hosts.apply()?;
+    let revision = fill(&hosts)?;
+    let restore =
+        |mode| hosts.succeed(&["restore", "--from", "s3://one", "--revision", &revision, mode]);
+    wait::until_blocking(SOON, "the bucket has the revision", || restore("--dry-run"))?;
+    await_no_files(&hosts)?;
+    switch.take_traffic();
+    restore("--yes")?;
+    let traffic = switch.take_traffic();
+    ensure!(traffic.bytes(|it| it.from == OPERATOR || it.to == OPERATOR) < MB / 2, "{traffic:?}");
+    check_keys(&hosts, true)
+}
