@@ -59,6 +59,8 @@ pub struct Pool {
     bytes: AtomicUsize,
     /// The memory that large responses may reserve: half of the limit.
     responses: Arc<Turns>,
+    /// A further three eighths for watch responses, which must not wait for slow exports.
+    events: Arc<Turns>,
     descriptors: Arc<Semaphore>,
     census: census::Table,
     /// The number of connections admitted so far. Serves as connection ID and as a logical clock
@@ -132,6 +134,7 @@ impl Pool {
             bytes_max: limits.bytes,
             bytes: AtomicUsize::new(0),
             responses: Turns::new(limits.bytes / 2),
+            events: Turns::new(limits.bytes / 8 * 3),
             descriptors: Arc::new(Semaphore::new(limits.connections)),
             census: census::Table::default(),
             admitted: AtomicU64::new(0),

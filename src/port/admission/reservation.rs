@@ -4,14 +4,17 @@
 //! it cannot, the read only measures the rest, frees everything, waits and starts again. No read
 //! waits for memory while it holds some, so reads cannot deadlock.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use http::Extensions;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Account, Reason, address,
-    turns::{Origin, Turn},
+    turns::{Origin, Turn, Turns},
 };
 
 const MIB: usize = 1024 * 1024;
@@ -30,11 +33,29 @@ const DELIVERY_INTERVALS_MAX: usize = 24;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AsJson;
 
+#[derive(Debug, Default, Clone, Copy)]
+enum Kind {
+    #[default]
+    Records,
+    Json,
+    /// These are encoded as they are read.
+    Events,
+}
+
+impl Kind {
+    fn turns(self, account: &Account) -> &Arc<Turns> {
+        match self {
+            Self::Records | Self::Json => &account.0.pool.responses,
+            Self::Events => &account.0.pool.events,
+        }
+    }
+}
+
 /// The memory for one response. Without an account, nothing is reserved or refused.
 #[derive(Debug, Default)]
 pub struct Reservation {
     account: Option<Account>,
-    is_json: bool,
+    kind: Kind,
     /// The encoded size of the records counted so far.
     bytes: usize,
     records: usize,
@@ -71,25 +92,33 @@ impl Account {
 impl Reservation {
     /// Creates an empty reservation from a request's extensions.
     pub fn new(extensions: &Extensions) -> Self {
-        let is_json = extensions.get::<AsJson>().is_some();
-        Self { account: extensions.get().cloned(), is_json, ..Self::default() }
+        let kind = extensions.get::<AsJson>().map_or(Kind::Records, |_| Kind::Json);
+        Self { account: extensions.get().cloned(), kind, ..Self::default() }
     }
 
-    /// Creates an empty reservation for another response of the same call.
+    /// Creates an empty reservation for a watch response of the same call.
     #[must_use]
-    pub fn another(&self) -> Self {
-        Self { account: self.account.clone(), is_json: self.is_json, ..Self::default() }
+    pub fn for_events(&self) -> Self {
+        let kind = if self.is_json() { Kind::Json } else { Kind::Events };
+        Self { account: self.account.clone(), kind, ..Self::default() }
+    }
+
+    /// Starts to check the progress of a response of `bytes`, whose memory the caller holds.
+    pub fn delivery(&self, bytes: usize) -> Option<Delivery> {
+        let account = self.account.clone()?;
+        let watchdog = tokio::spawn(close_if_stalled(account.clone(), self.kind, bytes));
+        Some(Delivery { account, _turn: None, _watchdog: AbortOnDropHandle::new(watchdog) })
     }
 
     /// Whether the gateway converts the response, which needs memory of its own.
     pub const fn is_json(&self) -> bool {
-        self.is_json
+        matches!(self.kind, Kind::Json)
     }
 
     /// The largest encoded response that the memory for all clients can hold.
     pub fn bytes_max(&self) -> usize {
         let all = self.account.as_ref().map_or(usize::MAX, |it| it.0.pool.bytes_max);
-        if self.is_json { all / 3 } else { all / 8 * 7 }
+        if self.is_json() { all / 3 } else { all / 8 * 7 }
     }
 
     /// Frees all but the `bytes` of the encoded response.
@@ -133,46 +162,46 @@ impl Reservation {
         let cost = self.cost();
         self.clear();
         if let Some(account) = &self.account {
-            let amount = amount(account, cost.saturating_add(cost / 8));
-            self.turn = Some(account.0.pool.responses.take(account.origin(), amount).await);
+            let turns = self.kind.turns(account);
+            let amount = amount(turns, cost.saturating_add(cost / 8));
+            self.turn = Some(turns.take(account.origin(), amount).await);
         }
     }
 
     /// Frees all but the `bytes` of the encoded response, and starts to check its progress.
-    pub(crate) fn deliver(self, bytes: usize) -> Option<Delivery> {
-        let (account, mut turn) = self.account.zip(self.turn)?;
+    pub(crate) fn deliver(mut self, bytes: usize) -> Option<Delivery> {
+        let mut turn = self.turn.take()?;
         turn.shrink(bytes);
-        Some(Delivery { _turn: Some(turn), ..Delivery::new(account, bytes) })
+        Some(Delivery { _turn: Some(turn), ..self.delivery(bytes)? })
     }
 
     /// Estimates the peak memory: the records and their encoding, and for the gateway also a
     /// decoded message and its JSON text.
     fn cost(&self) -> usize {
-        let (copies, record_bytes) = if self.is_json { (4, 1024) } else { (2, 192) };
+        let (copies, record_bytes) = match self.kind {
+            Kind::Records => (2, 192),
+            Kind::Json => (4, 1024),
+            Kind::Events => (1, 0),
+        };
         self.bytes.saturating_mul(copies).saturating_add(self.records.saturating_mul(record_bytes))
     }
 
     fn try_cover(&mut self) -> bool {
         let Some(account) = &self.account else { return true };
-        let amount = amount(account, self.cost());
-        let empty = || account.0.pool.responses.empty(account.origin());
+        let turns = self.kind.turns(account);
+        let amount = amount(turns, self.cost());
+        let empty = || turns.empty(account.origin());
         self.turn.get_or_insert_with(empty).try_grow(amount)
     }
 }
 
 /// The amount to reserve for `cost`. Whole MiB keep most records away from the lock. The upper
 /// bound admits a response of any size, but never two such, and leaves memory for moderate ones.
-fn amount(account: &Account, cost: usize) -> usize {
-    cost.div_ceil(MIB).saturating_mul(MIB).min(account.0.pool.responses.capacity() / 4 * 3)
+fn amount(turns: &Turns, cost: usize) -> usize {
+    cost.div_ceil(MIB).saturating_mul(MIB).min(turns.capacity() / 4 * 3)
 }
 
 impl Delivery {
-    /// Starts to check the progress of a response of `bytes`.
-    pub fn new(account: Account, bytes: usize) -> Self {
-        let watchdog = tokio::spawn(close_if_stalled(account.clone(), bytes));
-        Self { account, _turn: None, _watchdog: AbortOnDropHandle::new(watchdog) }
-    }
-
     /// Records that `bytes` were written to the connection.
     pub fn advance(&self, bytes: usize) {
         self.account.count_delivered(bytes);
@@ -180,13 +209,13 @@ impl Delivery {
 }
 
 /// Progress counts per connection, because its responses share its bandwidth.
-async fn close_if_stalled(account: Account, bytes: usize) {
+async fn close_if_stalled(account: Account, kind: Kind, bytes: usize) {
     let delivered = || account.0.delivered.load(Ordering::Relaxed);
     let expected = MIB.max(bytes / DELIVERY_INTERVALS_MAX);
     loop {
         let before = delivered();
         tokio::time::sleep(DELIVERY_INTERVAL).await;
-        if delivered().wrapping_sub(before) < expected && account.0.pool.responses.is_contended() {
+        if delivered().wrapping_sub(before) < expected && kind.turns(&account).is_contended() {
             return account.close(Reason::SlowResponse);
         }
     }
@@ -220,6 +249,7 @@ mod tests {
         let mut waiting = second.wait().boxed();
         assert!(waiting.as_mut().now_or_never().is_none());
         assert!(!counted(&ticket, MIB / 2).is_short());
+        assert!(first.for_events().add(15 * MIB), "a watcher does not wait for ranges");
         drop(first);
         assert!(waiting.now_or_never().is_some());
         assert!(second.add(61 * MIB));

@@ -36,7 +36,7 @@ pub(super) async fn complete(
     content: Arc<Content>,
     memory: Reservation,
 ) -> Result<Held, Status> {
-    let account = memory.account().cloned();
+    let own = memory.for_events();
     // The gateway's copies need a reservation of their own, and no call may wait for one while it
     // holds another.
     let completed = match content.deferred.as_ref().filter(|_| !memory.is_json()) {
@@ -51,7 +51,7 @@ pub(super) async fn complete(
             completed
         }
     };
-    let delivery = account.map(|account| Delivery::new(account, completed.encoded.len()));
+    let delivery = own.delivery(completed.encoded.len());
     Ok(Held { content, completed, delivery })
 }
 

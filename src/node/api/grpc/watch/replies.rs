@@ -122,7 +122,8 @@ impl Replies {
             (Some(held), _) => held.completed.encoded.clone(),
             (None, Some(content)) if content.deferred.is_some() => {
                 let (server, content) = (Arc::clone(&self.server), Arc::clone(content));
-                let task = tokio::spawn(deferred::complete(server, content, self.memory.another()));
+                let task =
+                    tokio::spawn(deferred::complete(server, content, self.memory.for_events()));
                 return Phase::Completing(reply, AbortOnDropHandle::new(task));
             }
             (None, content) => content.map(|it| it.encoded.clone()).unwrap_or_default(),
