@@ -70,7 +70,7 @@ pub use probe::measures::{
 pub use recovery::error::RecoveryError;
 pub use spawn::spawn;
 pub use start_error::StartError;
-pub use storage::resume::{compress_chunk, decompress_chunk};
+pub use storage::resume::{compress_chunk, decompress_chunk, resuming};
 pub use storage::scratch::clear_member;
 pub use storage::stock_member::UpkeepError;
 pub use tasks::convert::CONVERSION_MAX;

@@ -222,9 +222,9 @@ impl Peers for PeerService {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let caller = Caller::of_request(&request);
         self.evaluate(caller.as_ref(), "Backup", None).await?;
-        let BackupRequest { group, id } = request.into_inner();
+        let BackupRequest { group, id, offset } = request.into_inner();
         self.check_group(group)?;
-        backups::chunks(&self.cluster, &id).await.map(Response::new)
+        backups::chunks(&self.cluster, &id, offset).await.map(Response::new)
     }
 
     async fn prepare_data(

@@ -3,8 +3,10 @@
 use std::{io, sync::Arc, time::Duration};
 
 use backup::{BackupId, Manifest, Store, WatchedDisk};
+use bytes::Bytes;
 use control::{BackupRecord, TakenBackup};
-use futures::{StreamExt as _, stream::BoxStream};
+use futures::{FutureExt as _, StreamExt as _, stream::BoxStream};
+use host::BoxError;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -90,7 +92,7 @@ async fn fetch(
             Err(error) => tracing::info!("cannot copy backup {id} from {relay}: {error}"),
         }
     }
-    let chunks = open(cluster, &taken.host, id).await?;
+    let chunks = open(cluster, &taken.host, id, 0).await?;
     receive(dirs, &taken.host, chunks, id, store).await
 }
 
@@ -105,7 +107,7 @@ async fn open_relayed(
     loop {
         let is_busy = is_busy(cluster, relay).await;
         let is_busy = is_busy.ok_or_else(|| Transient::PeerTimeout(relay.to_owned()))?;
-        let opened = open(cluster, relay, id).await;
+        let opened = open(cluster, relay, id, 0).await;
         if opened.is_ok() || started.elapsed() > if is_busy { limit } else { RELAY_START_MAX } {
             return opened;
         }
@@ -124,14 +126,33 @@ async fn open(
     cluster: &AgentContext,
     host: &str,
     id: BackupId,
+    offset: u64,
 ) -> Result<Streaming<BackupChunk>, BackupError> {
     let group = cluster.group.as_ref().ok_or(Refusal::NoGroup)?;
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
     let address = cluster.host.address_of(host, spec.as_deref());
     let address = address.ok_or_else(|| Transient::UnknownAddress(host.to_owned()))?;
     let number = cluster.control.membership().map_or(0, |(_, group)| group);
-    let request = BackupRequest { group: number, id: id.to_string() };
+    let request = BackupRequest { group: number, id: id.to_string(), offset };
     group.peers.backup(Target { host, address: &address }, request).await.map_err(BackupError::peer)
+}
+
+type Contents = BoxStream<'static, Result<Bytes, BoxError>>;
+
+fn contents(chunks: Streaming<BackupChunk>) -> Contents {
+    chunks.map(|chunk| chunk.map(|it| it.content).map_err(|it| it.message().into())).boxed()
+}
+
+/// Continues an interrupted copy. If the sender cannot do that, the copy ends and is found too short.
+async fn resume(
+    cluster: &AgentContext,
+    from: &str,
+    manifest: &Manifest,
+    offset: u64,
+) -> Result<Contents, BoxError> {
+    let mut chunks = open(cluster, from, manifest.id, offset).await?;
+    let resumes = chunks.message().await?.is_some_and(|first| first.offset == offset);
+    Ok(if resumes { contents(chunks) } else { futures::stream::empty().boxed() })
 }
 
 async fn receive(
@@ -163,12 +184,11 @@ async fn receive(
         disk.left_after(started.dir(), bytes).map(|_| part)
     });
     let part = begin.await?;
-    let parts = chunks.map(|chunk| match chunk {
-        Ok(chunk) => Ok(chunk.content),
-        Err(status) => Err(status.message().to_owned()),
-    });
+    let reopen = |offset| resume(cluster, from, &manifest, offset).boxed();
+    let parts = host::resuming(Some(contents(chunks)), reopen, |content, _| Ok(content)).boxed();
     let expected = (manifest.stored.sha256.clone(), manifest.stored.bytes);
-    let written = host::write_chunks(dirs.disk(), part.clone(), parts, Some(expected)).await;
+    let written =
+        host::write_chunks(dirs.disk(), part.clone(), parts, Some(expected)).boxed().await;
     let (finished, disk) = (store.clone(), dirs.disk());
     let finish = dirs.work(dir, move || match written {
         Ok(()) => finished.finish(&part, &manifest),
@@ -190,6 +210,7 @@ async fn receive(
 pub(crate) async fn chunks(
     cluster: &Arc<AgentContext>,
     id: &str,
+    offset: u64,
 ) -> Result<BoxStream<'static, Result<BackupChunk, Status>>, Status> {
     let dirs = BackupDirs::of(cluster).await?;
     let id = id.parse::<BackupId>().map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -200,9 +221,9 @@ pub(crate) async fn chunks(
             found.map(|it| Ok((serde_json::to_string(&it)?, owned.open(&it)?))).transpose()
         });
         let Ok(Some((manifest, file))) = open.await else { continue };
-        let first = BackupChunk { manifest, ..BackupChunk::default() };
+        let first = BackupChunk { manifest, offset, ..BackupChunk::default() };
         let pace = Arc::new(Pace::new(dirs.spec.copy_rate));
-        let chunks = ReceiverStream::new(host::read_chunks(file)).then(move |chunk| {
+        let chunks = ReceiverStream::new(host::read_chunks(file, offset)).then(move |chunk| {
             let pace = pace.clone();
             async move {
                 let content = chunk.map_err(|error| Status::internal(error.to_string()))?;

@@ -332,7 +332,8 @@ impl Peers {
         target: Target<'_>,
         request: BackupRequest,
     ) -> Result<Streaming<BackupChunk>, PeerError> {
-        bounded(IMAGE_MAX, self.client(target)?.backup(request)).await
+        let channel = connection::patient_channel(target, self.dialer.as_ref())?;
+        bounded(IMAGE_MAX, PeersClient::new(channel).backup(request)).await
     }
 
     /// Returns a host's facts, and the times by its clock at which it received and answered the

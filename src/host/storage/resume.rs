@@ -27,17 +27,30 @@ pub fn decompress_chunk(content: &[u8]) -> io::Result<Bytes> {
     zstd::bulk::decompress(content, CHUNK_BYTES_MAX).map(Bytes::from)
 }
 
+/// An agent that does not compress also ignores the offset.
+pub(crate) fn image_content(chunk: ImageChunk, is_resumed: bool) -> Result<Bytes, BoxError> {
+    if chunk.is_compressed {
+        return Ok(decompress_chunk(&chunk.content)?);
+    }
+    if is_resumed {
+        return Err("the transfer was interrupted, and that agent is too old to resume it".into());
+    }
+    Ok(chunk.content)
+}
+
 /// The content of a remote file. `open` requests it from an offset, and is called again after an
 /// interruption. `first` is the result of its first call, if the caller has made that.
-pub(crate) fn resuming<S, F>(
+/// `decode` is told whether its chunk is the first after an interruption.
+pub fn resuming<C, S, F>(
     first: Option<S>,
     open: impl Fn(u64) -> F,
+    decode: fn(C, bool) -> Result<Bytes, BoxError>,
 ) -> impl Stream<Item = Result<Bytes, BoxError>>
 where
-    S: Stream<Item = Result<ImageChunk, BoxError>> + Unpin,
+    S: Stream<Item = Result<C, BoxError>> + Unpin,
     F: Future<Output = Result<S, BoxError>>,
 {
-    stream::try_unfold((open, first, 0_u64), |(open, mut chunks, offset)| async move {
+    stream::try_unfold((open, first, 0_u64), move |(open, mut chunks, offset)| async move {
         let started = Instant::now();
         loop {
             let is_resumed = chunks.is_none() && offset > 0;
@@ -51,14 +64,7 @@ where
             };
             let (content, rest) = match next {
                 Ok(None) => return Ok(None),
-                Ok(Some((it, rest))) if it.is_compressed => (decompress_chunk(&it.content)?, rest),
-                Ok(Some(_)) if is_resumed => {
-                    return Err(
-                        "the transfer was interrupted, and that agent is too old to resume it"
-                            .into(),
-                    );
-                }
-                Ok(Some((it, rest))) => (it.content, rest),
+                Ok(Some((chunk, rest))) => (decode(chunk, is_resumed)?, rest),
                 Err(error) if started.elapsed() >= RESUME_MAX => return Err(error),
                 Err(_) => {
                     sleep(RETRY_DELAY).await;
@@ -85,7 +91,7 @@ mod tests {
             let chunks = [Ok(ImageChunk { content, is_compressed }), Err("reset".into())];
             Ok(stream::iter(chunks).take(if offset < 2 { 2 } else { 1 }))
         };
-        resuming(None, open).try_collect().await
+        resuming(None, open, image_content).try_collect().await
     }
 
     #[tokio::test]

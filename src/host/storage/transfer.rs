@@ -50,13 +50,13 @@ pub enum TransferError {
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
 
 /// Reads a file in chunks on a blocking thread, with backpressure.
-pub fn read_chunks(file: Box<dyn DiskFile>) -> Chunks {
-    read_encoded(file, 0, |chunk| Ok(chunk.into()))
+pub fn read_chunks(file: Box<dyn DiskFile>, offset: u64) -> Chunks {
+    read_encoded(file, offset, |chunk| Ok(chunk.into()))
 }
 
 type Encode = fn(Vec<u8>) -> io::Result<Bytes>;
 
-/// Like [`read_chunks`], from an offset.
+/// Like [`read_chunks`], with each chunk encoded.
 pub(crate) fn read_encoded(file: Box<dyn DiskFile>, offset: u64, encode: Encode) -> Chunks {
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || send(&*file, offset, encode, &sender));

@@ -2,10 +2,11 @@
 
 use std::{
     collections::BTreeMap,
+    error::Error as _,
     io::{self, ErrorKind},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
         mpsc,
     },
     time::Duration,
@@ -32,6 +33,9 @@ use crate::{backups::pace::Pace, group::connection};
 
 /// The longest wait for one piece of a file, which shares the link with others.
 const CALL_MAX: Duration = Duration::from_secs(180);
+/// Reads that lose their connection are repeated this often in total, until one succeeds.
+const RETRIES_MAX: u32 = 24;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// One location that an agent has listed. Its calls block, so they must not be made on the thread that drives the connection.
 #[derive(Debug)]
@@ -48,6 +52,8 @@ pub struct AgentFiles {
     /// Cleared once `DescribeDeltas` has failed, as it does with an older agent.
     describes: AtomicBool,
     pace: Arc<Pace>,
+    /// The retries that are left. There are none before the first successful read.
+    retries: Arc<AtomicU32>,
 }
 
 impl AgentFiles {
@@ -86,6 +92,7 @@ impl AgentFiles {
             directories,
             describes,
             pace,
+            retries: Arc::default(),
         });
         Ok(ListedLocation { store: Store::through_agent(disk, &listed.location, files), inventory })
     }
@@ -161,8 +168,23 @@ impl RemoteFiles for AgentFiles {
             directories: self.directories.clone(),
         };
         let (mut agent, pace) = (self.agent.clone(), self.pace.clone());
+        let retries = self.retries.clone();
         let read = self.call(async move {
-            let response = agent.read_backup_file(request).await?;
+            let may_retry = || {
+                retries
+                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
+                    .is_ok()
+            };
+            let response = loop {
+                match agent.read_backup_file(request.clone()).await {
+                    // A status from the agent has no source.
+                    Err(status) if status.source().is_some() && may_retry() => {
+                        tokio::time::sleep(RETRY_DELAY).await;
+                    }
+                    response => break response?,
+                }
+            };
+            retries.store(RETRIES_MAX, Ordering::Relaxed);
             pace.admit(response.get_ref().content.len()).await;
             Ok(response)
         });

@@ -25,7 +25,7 @@ use crate::{
         rebuild::{PREPARED, RebuildPaths, is_accepted, seed_log::Salvager},
     },
     storage::{
-        resume::{compress_chunk, resuming},
+        resume::{compress_chunk, image_content, resuming},
         transfer::{Chunks, TransferError, digest, read_chunks, read_encoded, write_chunks},
     },
 };
@@ -52,7 +52,7 @@ pub fn image_chunks(host: &Host, request: &ImageRequest) -> Result<Chunks, Recov
     let file = host.settings.disk.open(&image, Open::Read).map_err(PathError::at(&image))?;
     Ok(match request.offset {
         Some(offset) => read_encoded(file, offset, |chunk| compress_chunk(&chunk)),
-        None => read_chunks(file),
+        None => read_chunks(file, 0),
     })
 }
 
@@ -177,8 +177,9 @@ async fn download(
         first => first.ok(),
     };
     let _activity = host.activities.start("downloading the snapshot", to, desired.bytes);
-    let incoming =
-        resuming(first, open).take_while(|_| ready(!cancellation.is_cancelled())).boxed();
+    let incoming = resuming(first, open, image_content)
+        .take_while(|_| ready(!cancellation.is_cancelled()))
+        .boxed();
     let expected = Some((desired.sha256.clone(), desired.bytes));
     write_chunks(host.settings.disk.clone(), to.to_owned(), incoming, expected)
         .boxed()

@@ -15,7 +15,7 @@ use crate::{
     error::PathError,
     host::{
         Host,
-        preparation::{Preparation, PreparationReport, PreparationRequest, PreparedMember},
+        preparation::{Preparation, PreparationReport, PreparationRequest},
     },
     recovery::{
         error::RecoveryError,
@@ -170,7 +170,7 @@ async fn work(
     #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         machine.build_prepared(Some(blueprint)).await;
-        job.members.lock().insert(first.to_owned(), PreparedMember::default());
+        job.members.lock().entry(first.to_owned()).or_default();
         return Ok(());
     }
     let home = paths(host, first, image.bytes)?;

@@ -2,7 +2,7 @@
 
 use std::{io, sync::OnceLock};
 
-use agent::AgentFiles;
+use agent::{AgentFiles, connection::patiently};
 use backup::ListedLocation;
 use host::{is_local, remote_hosts};
 use spec::ClusterSpec;
@@ -33,8 +33,9 @@ pub(super) async fn connect(
     agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
     let (spec, agent_options) = (spec.clone(), agent_options.clone());
-    let connected =
-        runtime()?.spawn(async move { connect::require_agent(&spec, &agent_options).await });
+    let connected = runtime()?.spawn(async move {
+        patiently(Box::pin(connect::require_agent(&spec, &agent_options))).await
+    });
     connected.await.map_err(|error| Failure::failed(error.to_string()))?
 }
 
