@@ -69,6 +69,8 @@ pub(crate) struct AgentContext {
     pub(crate) clocks: Clocks,
     /// Held while this agent leads the preparation of a restore.
     pub(crate) preparing: tokio::sync::Mutex<()>,
+    /// Receives the ID of a restore whenever its command reports that it is still running.
+    pub(crate) restore_commands: tokio::sync::watch::Sender<u64>,
     pub(crate) links: Mutex<PeerLinks>,
     pub(crate) backups: Backups,
     pub(crate) space: Space,
@@ -110,6 +112,7 @@ impl AgentContext {
             learners: Learners::default(),
             clocks: Clocks::default(),
             preparing: tokio::sync::Mutex::default(),
+            restore_commands: Default::default(),
             links: Mutex::default(),
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),

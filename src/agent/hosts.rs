@@ -100,6 +100,13 @@ pub(crate) async fn observe_here(
     if cluster.backups.deltas.lock().exchange(&mut facts) && spec.space.compact_percent.is_some() {
         cluster.backups.next_delta.notify_one();
     }
+    if cluster.preparing.try_lock().is_err() {
+        let text = "a restore is being prepared, and will stop all nodes unless its command is interrupted; `etcd-manager events` names the requester";
+        facts.problems.push(host::problem::Problem::of_cluster(
+            host::problem::ProblemCode::RecoveryRunning,
+            text,
+        ));
+    }
     cluster.backups.space.lock().exchange(&mut facts);
     for (name, task) in cluster.tasks.all() {
         facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));

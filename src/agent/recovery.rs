@@ -30,14 +30,17 @@ mod tests;
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use control::{
-    ControlError, ControlState, Leadership,
+    ControlError, ControlState, Entry, Leadership,
     recovery::{Addresses, PREPARE_VERSION, REPAIR_VERSION, Recovery, RecoveryRequest},
 };
 
+use futures::{FutureExt as _, future::FusedFuture as _};
 use spec::ClusterSpec;
 use tokio::time::Instant;
 use tonic::Status;
-use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, ReportResponse};
+use wire::agentpb::{
+    EvidenceRequest, EvidenceResponse, RecoverRequest, ReportResponse, progress::Outcome,
+};
 
 use crate::{
     admission::Operation,
@@ -45,7 +48,7 @@ use crate::{
     cluster::AgentContext,
     group_membership::reconcile_group,
     hosts,
-    progress::{ProgressSender, ProgressStream, in_task, precondition},
+    progress::{ProgressSender, ProgressStream, ended, in_task, precondition},
     recovery::{
         backup_evidence::{Outlook, Seed},
         driver::monitor,
@@ -57,6 +60,9 @@ use crate::{
         view::{Conclusion, View},
     },
 };
+
+/// The time for an interrupted preparation to end.
+const CANCEL_MAX: Duration = Duration::from_secs(2);
 
 /// Collects the evidence and returns the recovery plan. Any agent can do this, even if the control
 /// group has no quorum.
@@ -225,6 +231,11 @@ pub(crate) fn begin(
     request: RecoverRequest,
     timeout: Duration,
 ) -> ProgressStream {
+    // A command reports that it still runs by following its own restore's ID.
+    if request.follow != 0 && request.follow == request.restore_id {
+        cluster.restore_commands.send_replace(request.restore_id);
+        return ended(Outcome::Converged, String::new());
+    }
     let cluster = cluster.clone();
     in_task(|progress| async move {
         let mut started = Instant::now();
@@ -273,14 +284,28 @@ async fn carry_out(
         }
         return commit(cluster, &request, &preview, progress).await;
     };
-    let _only = cluster.preparing.try_lock().or(Err(RecoveryError::AlreadyPreparing))?;
+    let only = tokio::time::timeout(CANCEL_MAX, cluster.preparing.lock()).await;
+    let only = only.or(Err(RecoveryError::AlreadyPreparing))?;
+    // The hosts will already have used the space that the restore needs.
+    let request = RecoverRequest { snapshot_bytes: 0, ..request };
+    let mut backup = None;
     let committed = Box::pin(async {
         let prepared = preparation.run(progress).await?;
         *started = Instant::now();
-        // The hosts have already used the space that the restore needs.
-        let request = RecoverRequest { snapshot_bytes: 0, ..request };
-        let observed = Box::pin(back_up_and_observe(cluster, &spec, &request, progress));
-        let mut preview = preparation.hold_during(observed).await?;
+        let observed = Box::pin(async {
+            let running = Box::pin(back_up_and_observe(cluster, &spec, &request, progress));
+            let preview = backup.insert(running.fuse()).await?;
+            // An older command sends no reports.
+            if request.restore_id != 0 {
+                preparation.await_command(progress).await?;
+            }
+            Ok::<_, RecoveryError>(preview)
+        });
+        let mut preview = tokio::select! {
+            biased;
+            () = progress.hung_up() => return Err(RecoveryError::Interrupted),
+            preview = preparation.hold_during(observed) => preview?,
+        };
         preparation.check_unchanged(&preview, progress)?;
         cluster.admit(Operation::Rescue)?;
         preview.request.prepared = Some(prepared);
@@ -288,10 +313,28 @@ async fn carry_out(
     })
     .await;
     // The next leader agent continues with the same files.
-    if !matches!(committed, Ok(_) | Err(RecoveryError::LeaderChanged)) {
+    if let Err(error) = &committed
+        && !matches!(error, RecoveryError::LeaderChanged)
+    {
         preparation.cancel().await;
+        // A commit that failed may still take effect.
+        if !matches!(error, RecoveryError::Commit(_)) {
+            record_cancellation(cluster, error).await;
+        }
+    }
+    // An interrupted backup finishes, but does not hold up the next restore's preparation.
+    drop(only);
+    if let Some(backup) = backup.filter(|it| !it.is_terminated()) {
+        drop(backup.await);
     }
     committed
+}
+
+async fn record_cancellation(cluster: &AgentContext, error: &RecoveryError) {
+    let entry = Entry::event(format!("the restore was cancelled: {error}"));
+    if let Err(error) = cluster.commit_as_leader(entry).await {
+        tracing::warn!(%error, "cannot record that the restore was cancelled");
+    }
 }
 
 /// R12: backs up the state that a restore replaces. That takes time, so the evidence is collected again.

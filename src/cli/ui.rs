@@ -372,7 +372,7 @@ fn spinner() -> Option<ProgressBar> {
     if bar.is_hidden() {
         return None;
     }
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {wide_msg}") {
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {msg}") {
         bar.set_style(style);
     }
     bar.enable_steady_tick(LIVE_INTERVAL);

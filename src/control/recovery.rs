@@ -351,7 +351,7 @@ impl RecoveryRequest {
     #[must_use]
     pub fn describe_loss(&self, loss: Loss) -> String {
         if self.restores() {
-            "all changes made after the backup".to_owned()
+            "all writes after the restored state".to_owned()
         } else {
             loss.to_string()
         }

@@ -289,9 +289,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         let observation = NodeObservation {
             name: name.clone(),
             process: match sources.busy.get(name) {
-                Some(task_id) => {
-                    Fact::Unknown(format!("a step or its hook is in progress (task {task_id})"))
-                }
+                Some(id) => Fact::Unknown(format!("a step or its hook is in progress (task {id})")),
                 None => of_this_process(
                     name,
                     process_fact(process, probe, spec, sources.manager),

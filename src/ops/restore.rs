@@ -11,6 +11,7 @@ mod leases;
 mod on_host;
 mod perform;
 pub(crate) mod prefix;
+mod presence;
 mod rebuild;
 mod source;
 mod upload;
@@ -425,7 +426,7 @@ async fn run_restore(
         skip_space_check: arguments.skip_space_check,
         ..RecoverRequest::default()
     };
-    let interrupted = "interrupted. If `etcd-manager events` shows that it has started, the restore continues: run the same command to follow it. Otherwise nothing was changed";
+    let interrupted = "interrupted. This cancels the restore, unless it was already stopping the nodes. In that case it continues, and `etcd-manager report` shows it";
     // The agent may search for a leader before it responds.
     let response = tokio::select! {
         response = agent.recover(request) => response,
@@ -433,7 +434,13 @@ async fn run_restore(
     };
     let done = match response {
         Ok(lines) => {
-            reporter.follow_with_message(interrupted, lines.into_inner(), arguments.output).await
+            let following =
+                reporter.follow_with_message(interrupted, lines.into_inner(), arguments.output);
+            tokio::select! {
+                biased;
+                done = following => done,
+                never = Box::pin(presence::report(agent, snapshot.id)) => match never {},
+            }
         }
         Err(status) => Err(status.into()),
     };

@@ -61,11 +61,15 @@ pub(crate) enum RecoveryError {
     #[error("interrupted before any node was stopped")]
     Interrupted,
     #[error(
+        "nothing was changed: the command did not answer before the switch. Check its connection, and repeat it"
+    )]
+    CommandLost,
+    #[error(
         "nothing was changed: cannot prepare the restore: {0}. Correct that and repeat the command"
     )]
     NotPrepared(String),
     #[error(
-        "nothing was changed: another restore is being prepared; try again when it has finished"
+        "nothing was changed: another restore is being prepared; `etcd-manager events` names its requester"
     )]
     AlreadyPreparing,
     #[error(

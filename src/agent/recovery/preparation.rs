@@ -10,7 +10,7 @@ use futures::future::join_all;
 use host::{PREPARATION_LEASE, PreparationReport, PreparationRequest};
 use lineage::{Attempt, Blueprint, Choice, EntryId, Identity, VoterReport, revision_ceiling};
 use spec::ClusterSpec;
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::{Duration, Instant, sleep, timeout};
 use wire::agentpb::{PrepareDataRequest, RecoverRequest};
 
 use crate::{
@@ -23,6 +23,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long no host may write anything, in addition to the time to read the snapshot.
 const STALL_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a prepared restore waits to hear from its command.
+const COMMAND_MAX: Duration = Duration::from_secs(20);
 
 /// A restore as it would be decided if the voters were fenced now.
 struct Forecast {
@@ -181,6 +183,23 @@ impl<'a> Preparation<'a> {
             result = work => result,
             never = renew => never,
         }
+    }
+
+    /// Waits for proof that the command still runs, because an interrupt cannot cross a failed link.
+    /// One report may have been delayed, but the command sends the next only after its answer.
+    pub(super) async fn await_command(
+        &self,
+        progress: &ProgressSender,
+    ) -> Result<(), RecoveryError> {
+        let (mut commands, mut reports) = (self.cluster.restore_commands.subscribe(), 0);
+        let heard = async {
+            while reports < 2 && commands.changed().await.is_ok() {
+                reports += u8::from(*commands.borrow_and_update() == self.request.id);
+            }
+        };
+        let heard = timeout(COMMAND_MAX, heard).await;
+        self.check(progress)?;
+        heard.or(Err(RecoveryError::CommandLost))
     }
 
     /// R23: checks that the generation and its members are still those of the preparation.

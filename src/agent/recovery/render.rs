@@ -160,7 +160,21 @@ fn decision(recovery: &Recovery) -> Vec<String> {
                 || "the selected revision".to_owned(),
                 |image| format!("revision {}", image.revision),
             );
-            (format!("the backed-up state at {revision}"), format!("all writes after {revision}"))
+            let reached = match recovery.highest_revision() {
+                ..=1 => String::new(),
+                last => format!(
+                    "; the replaced cluster had reached at least revision {last}, and its archived data directories keep those writes"
+                ),
+            };
+            let reached = if request.prepared.is_some() && recovery.phase.has_opened() {
+                &*reached
+            } else {
+                ""
+            };
+            (
+                format!("the backed-up state at {revision}"),
+                format!("all writes after {revision}{reached}"),
+            )
         }
         Some(file) if chosen.choice.is_of_snapshot() => {
             (format!("the snapshot {file}"), "all writes after the snapshot".to_owned())

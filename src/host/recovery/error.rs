@@ -74,6 +74,10 @@ pub enum RecoveryError {
     FenceMissing,
     #[error("the recovery image is missing or corrupt")]
     ImageMissing,
+    #[error(
+        "its snapshot was removed, probably by another restore; check `etcd-manager report` first"
+    )]
+    SnapshotRemoved,
     #[error("cannot read the recovery image: {0}")]
     ImageUnreadable(io::Error),
     /// The image is on another host, but this agent has no control group to fetch it through.

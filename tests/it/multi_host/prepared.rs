@@ -13,6 +13,7 @@ use super::SOON;
 use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, Profile, joined},
     manager::processes_of,
+    note,
     oracle::Kind,
     phrases::restore::{BUILT_AGAIN, PREPARING},
     release::Release,
@@ -87,6 +88,24 @@ fn fails_cleanly_and_then_restores(server: Kind) -> Result<()> {
         kill(Pid::from_raw(pid), Signal::SIGINT)?;
     }
     assert_eq!(joined(restoring)?.code, 6);
+    await_no_files(&hosts)?;
+
+    // A command that falls silent may have been interrupted behind a failed link.
+    let restoring = hosts.run_in_background(&restore);
+    await_file(&hosts, 15, "e0.image")?;
+    let commands = processes_of(std::slice::from_ref(&spec))?;
+    let signal =
+        |signal| commands.iter().try_for_each(|(pid, _)| kill(Pid::from_raw(*pid), signal));
+    signal(Signal::SIGSTOP)?;
+    let status = hosts.run(&["status"]);
+    let cancelled = wait::until_blocking(2 * SOON, "both restores are cancelled", || {
+        let events = hosts.succeed(&["events"])?;
+        ensure!(events.contains("interrupted") && events.contains("did not answer"), "{events}");
+        Ok(events)
+    });
+    signal(Signal::SIGCONT)?;
+    note(&format!("{}{status:?}", cancelled?));
+    ensure!(joined(restoring)?.code != 0 && status?.out.contains("restore is being prepared"));
     await_no_files(&hosts)?;
 
     let (leader, restoring) = (hosts.leader()?, hosts.run_in_background(&restore));

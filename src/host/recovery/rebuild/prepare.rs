@@ -151,6 +151,9 @@ async fn work(
     nodes.sort_by_key(|node| *node != seed.node);
     let first = *nodes.first().ok_or(RecoveryError::NotVoter)?;
     if seed.host == own {
+        if job.request.is_temporary && !host.settings.disk.exists(file.path.as_ref())? {
+            return Err(RecoveryError::SnapshotRemoved);
+        }
         let ImageFacts { sha256, bytes, revision, is_unverified } = test(host, job, first).await?;
         let host = own.to_owned();
         job.report.lock().image =
