@@ -13,7 +13,6 @@ use super::SOON;
 use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, Profile, joined},
     manager::processes_of,
-    note,
     oracle::Kind,
     phrases::restore::{BUILT_AGAIN, PREPARING},
     release::Release,
@@ -101,10 +100,10 @@ fn fails_cleanly_and_then_restores(server: Kind) -> Result<()> {
     let cancelled = wait::until_blocking(2 * SOON, "both restores are cancelled", || {
         let events = hosts.succeed(&["events"])?;
         ensure!(events.contains("interrupted") && events.contains("did not answer"), "{events}");
-        Ok(events)
+        Ok(())
     });
     signal(Signal::SIGCONT)?;
-    note(&format!("{}{status:?}", cancelled?));
+    cancelled?;
     ensure!(joined(restoring)?.code != 0 && status?.out.contains("restore is being prepared"));
     await_no_files(&hosts)?;
 
