@@ -291,8 +291,8 @@ fn soak_registration_waits_for_an_upgrade_but_revocation_does_not() -> Result<()
         })?;
         exits(&hosts, "pki show", 0)?;
     }
-    wait::until_blocking(SOON, "`apply` registers the release's certificates", || {
-        hosts.apply()?;
+    wait::until_blocking(SOON, "`pki issue` registers the release's certificates", || {
+        exits(&hosts, "pki issue bob --for operator", 0)?;
         metric(&hosts, "client_certificate_expiry_seconds{holder=\"app\"").map(drop)
     })
 }
