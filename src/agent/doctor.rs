@@ -6,6 +6,7 @@ mod collect;
 mod credentials;
 mod disks;
 mod finding;
+mod hashes;
 pub mod metrics;
 mod names;
 mod other_etcd;

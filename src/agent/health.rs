@@ -157,7 +157,7 @@ fn link_unstable(evidence: &Evidence<'_>, one: &str, other: &str) -> Option<Prob
     )
 }
 
-/// The cluster can serve while some voter reaches a majority. A crashing voter counts as failed.
+/// A crashing voter counts as failed.
 fn tolerance(evidence: &Evidence<'_>, voters: &[String]) -> Option<i64> {
     if !voters.iter().any(|it| evidence.is_crashing(it))
         && !pairs(voters).any(|(one, other)| evidence.is_unreliable(one, other))
@@ -166,8 +166,18 @@ fn tolerance(evidence: &Evidence<'_>, voters: &[String]) -> Option<i64> {
     }
     let steady: Vec<&String> =
         voters.iter().filter(|it| evidence.is_healthy(it) && !evidence.is_crashing(it)).collect();
-    let (count, quorum) = (steady.len(), voters.len() / 2 + 1);
     let reaches = |one: usize, other: usize| !evidence.is_unreliable(steady[one], steady[other]);
+    i64::try_from(tolerance_with_links(voters.len(), steady.len(), reaches)).ok()
+}
+
+/// How many of the `count` healthy voters may fail, so that one of the rest still reaches a majority.
+#[must_use]
+pub fn tolerance_with_links(
+    voters: usize,
+    count: usize,
+    reaches: impl Fn(usize, usize) -> bool,
+) -> usize {
+    let quorum = voters / 2 + 1;
     // The size of the largest set of survivors that cannot serve.
     let mut stuck = quorum - 1;
     for set in 0..(1_usize << count.min(SEARCH_MAX)) {
@@ -178,7 +188,7 @@ fn tolerance(evidence: &Evidence<'_>, voters: &[String]) -> Option<i64> {
             stuck = alive.len();
         }
     }
-    i64::try_from(count.saturating_sub(stuck + 1)).ok()
+    count.saturating_sub(stuck + 1)
 }
 
 #[cfg(test)]

@@ -144,6 +144,10 @@ impl EndpointOptions {
         Ok(endpoints)
     }
 
+    pub(crate) fn without_login(&self) -> Self {
+        Self { login: None, ..self.clone() }
+    }
+
     fn tls(&self, protocols: &[&str]) -> Result<ClientTls, Failure> {
         self.tls_trusting(self.cacert.clone().map_or(Roots::System, Roots::File), protocols)
     }

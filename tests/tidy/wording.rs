@@ -55,6 +55,7 @@ const EXTERNAL_TEXTS: &[&str] = &[
     "failed to lookup address",
     // Ours, but it arrives inside an error of tonic.
     "no TLS handshake",
+    "not supported for learner",
     "refused by peer",
     "required revision has been compacted",
     "tunnel error",

@@ -1,6 +1,9 @@
 //! The values that `doctor` reads from a member's `/metrics`. Pure.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use host::Counters;
 
@@ -12,6 +15,7 @@ pub struct Metrics {
     pub member: Option<String>,
     /// The start of the process, in seconds since 1970.
     pub started_s: Option<f64>,
+    pub has_leader: Option<bool>,
     /// Whether each peer is connected, by its ID.
     pub peers: BTreeMap<String, bool>,
     pub(super) syncs: Histogram,
@@ -68,6 +72,7 @@ impl Metrics {
             let id = |name| label(series, name).unwrap_or_default().to_owned();
             match series.split('{').next().unwrap_or_default() {
                 "etcd_server_id" => found.member = Some(id("server_id")),
+                "etcd_server_has_leader" => found.has_leader = Some(value > 0.0),
                 "process_start_time_seconds" => found.started_s = Some(value),
                 "etcd_network_active_peers" => found.peers.extend([(id("Remote"), value > 0.0)]),
                 "etcd_disk_wal_fsync_duration_seconds_bucket" => {
@@ -91,6 +96,13 @@ impl Metrics {
             }
         }
         Some(found)
+    }
+
+    /// Whether the process is known to have started less than `age` ago.
+    #[must_use]
+    pub fn is_younger_than(&self, age: Duration, now: SystemTime) -> bool {
+        let limit = now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(age);
+        self.started_s.is_some_and(|it| it >= limit.as_secs_f64())
     }
 
     /// Whether any WAL sync of this process was slow.

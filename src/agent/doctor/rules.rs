@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use base::versions::Version;
+use base::{MemberId, versions::Version};
 use host::{
     MemberReport,
     problem::{Problem, ProblemCode},
@@ -27,7 +27,13 @@ const LAG_MIN: u64 = 1000;
 
 /// The notes that follow from two scrapes of one member.
 #[must_use]
-pub fn of_metrics(node: &str, first: &Metrics, last: &Metrics, now: SystemTime) -> Vec<Problem> {
+pub fn of_metrics(
+    node: &str,
+    first: &Metrics,
+    last: &Metrics,
+    name_of: impl Fn(MemberId) -> String,
+    now: SystemTime,
+) -> Vec<Problem> {
     let mut notes = Vec::new();
     let mut add = |code: ProblemCode, text: Option<String>, remedy: &str| {
         notes.extend(text.map(|it| Problem::of_node(code, node, it).advising(remedy)));
@@ -40,7 +46,8 @@ pub fn of_metrics(node: &str, first: &Metrics, last: &Metrics, now: SystemTime) 
     // The histogram of a removed peer remains.
     for (peer, trips) in last.round_trips.iter().filter(|it| last.peers.get(it.0) != Some(&false)) {
         let earlier = first.round_trips.get(peer).copied().unwrap_or_default();
-        let what = format!("round trips to member {}", printable(peer));
+        let name = peer.parse().map_or_else(|_| printable(peer), &name_of);
+        let what = format!("round trips to {name}");
         add(
             ProblemCode::SlowPeer,
             slow(&what, earlier, *trips, ROUND_TRIP_BOUND, 0.1),
@@ -102,9 +109,14 @@ pub fn of_members(members: &[MemberReport]) -> Vec<Problem> {
         if let (Some("learner"), Some(id)) = (member.role.as_deref(), &member.id) {
             let text =
                 "it is a learner, so it does not vote, and by default no other learner can join";
-            let remedy = format!(
-                "unless it is still joining, run `etcdctl member promote {id}` or `etcdctl member remove {id}`"
-            );
+            // A member publishes its client URLs at its first start.
+            let remedy = if member.client_urls.is_empty() || member.health == "unreachable" {
+                format!("start it, or run `etcdctl member remove {id}`")
+            } else {
+                format!(
+                    "unless it is still joining, run `etcdctl member promote {id}` or `etcdctl member remove {id}`"
+                )
+            };
             notes.push(
                 Problem::of_node(ProblemCode::LearnerWaiting, &member.name, text).advising(remedy),
             );
@@ -149,7 +161,16 @@ mod tests {
             );
             Metrics::parse(&page).unwrap()
         });
-        let notes = of_metrics("n1", &first, &last, UNIX_EPOCH + Duration::from_secs(48 * 3600));
+        let notes = of_metrics(
+            "n1",
+            &first,
+            &last,
+            |_| "n2".to_owned(),
+            UNIX_EPOCH + Duration::from_secs(48 * 3600),
+        );
+        assert!(
+            notes.iter().all(|it| it.code != ProblemCode::SlowPeer || it.text.contains("to n2"))
+        );
         Vec::from_iter(notes.iter().map(|it| it.code.as_str())).join(" ")
     }
 

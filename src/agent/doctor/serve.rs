@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use base::MemberId;
 use futures::future::join_all;
 use host::problem::Problem;
 use spec::ClusterSpec;
 use tonic::{Code, Status};
 use wire::agentpb::{DiagnoseRequest, DiagnoseResponse};
 
-use super::{Check, Finding, Subject, collect, examine, metrics::Metrics, rules};
+use super::{Check, Finding, Subject, collect, examine, hashes, metrics::Metrics, rules};
 use crate::{
     backups::kit::check_stores,
     cluster::AgentContext,
@@ -43,12 +44,14 @@ pub(crate) async fn answer(
         let files = tokio::task::spawn_blocking(move || collect(&subject)).await;
         serde_json::to_string(&files.map_err(|error| Status::internal(error.to_string()))?)
     } else {
-        let (mut diagnosis, faults, notes) = tokio::join!(
+        let (mut diagnosis, faults, notes, compared) = tokio::join!(
             Box::pin(examine(subject)),
             Box::pin(check_stores(cluster)),
-            sample_nodes(cluster)
+            sample_nodes(cluster),
+            Box::pin(hashes::check(cluster))
         );
         diagnosis.notes = notes;
+        diagnosis.findings.extend(compared);
         let remedy = "check the store and any proxy, then run `etcd-manager backup create`";
         let finding = |text| Finding::warning(Check::Backups, text, remedy).on(own);
         diagnosis.findings.extend(faults.into_iter().map(finding));
@@ -71,10 +74,23 @@ async fn sample_nodes(cluster: &AgentContext) -> Vec<Problem> {
             let first = Metrics::parse(&host::read_metrics(&run.launch, rules::WINDOW).await?)?;
             tokio::time::sleep(rules::WINDOW).await;
             let last = Metrics::parse(&host::read_metrics(&run.launch, rules::WINDOW).await?)?;
-            Some(rules::of_metrics(&name, &first, &last, cluster.host.settings.clock.wall()))
+            Some(rules::of_metrics(
+                &name,
+                &first,
+                &last,
+                |id| name_of(cluster, id),
+                cluster.host.settings.clock.wall(),
+            ))
         });
     }
     join_all(samples).await.into_iter().flatten().flatten().collect()
+}
+
+fn name_of(cluster: &AgentContext, id: MemberId) -> String {
+    let (state, spec) = (cluster.control.state(), cluster.spec().ok().flatten());
+    let id_of = |name: &str| Some(state.node(name)?.member()?.1);
+    let node = spec.iter().flat_map(|it| &it.nodes).find(|it| id_of(&it.name) == Some(id));
+    node.map_or_else(|| id.to_string(), |it| it.name.clone())
 }
 
 /// The operator's spec before the first apply. It must be a spec for this host.

@@ -126,6 +126,7 @@ codes! {
     ClockSkew = "clock-skew", Warning, Clocks;
     DiskLatency = "disk-latency", Note, Disks;
     SlowPeer = "slow-peer", Note, Network;
+    PeerPortClosed = "peer-port-closed", Note, Network;
     FrequentElections = "frequent-elections", Note, Cluster;
     MemberLagging = "member-lagging", Note, Cluster;
     LearnerWaiting = "learner-waiting", Note, Cluster;

@@ -49,7 +49,7 @@ impl MemberAnswer {
         self.listed().iter().any(|it| it.id.get() == 0)
     }
 
-    pub(super) const fn is_healthy_voter(&self) -> bool {
+    pub(crate) const fn is_healthy_voter(&self) -> bool {
         self.fault.is_none() && !self.status.is_learner
     }
 

@@ -162,10 +162,12 @@ impl ClusterView {
         let mut causes: Vec<String> = self.unreachable.iter().map(|it| it.1.clone()).collect();
         causes.extend(errors().map(describe));
         causes.dedup();
-        Failure::failed(format!(
-            "cannot read from the cluster: {}\nCheck that etcd runs at --endpoints. With TLS, check --cacert, --cert and --key",
-            causes.join("; ")
-        ))
+        let next = if causes.iter().any(|it| it.contains("not supported for learner")) {
+            "A learner cannot list the members. Pass a voter's URL to --endpoints"
+        } else {
+            "Check that etcd runs at --endpoints. With TLS, check --cacert, --cert and --key"
+        };
+        Failure::failed(format!("cannot read from the cluster: {}.\n{next}", causes.join("; ")))
     }
 
     /// The split and the diverged members, without remedies.

@@ -2,21 +2,17 @@
 
 mod certificates;
 mod hashes;
+mod links;
+mod members;
 mod remedy;
 mod sample;
+mod unanswered;
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use agent::{
-    doctor::{Check, CheckStatus, Finding, rules},
+    doctor::{Check, CheckStatus, Finding, metrics::Metrics, rules},
     layout::printable,
-};
-use base::{
-    shown_bytes,
-    versions::{Capability, Release},
 };
 use client::Member;
 use futures::future::join_all;
@@ -27,6 +23,8 @@ use host::{
 use serde::Serialize;
 
 use self::{
+    links::DownLinks,
+    members::{member_problems, not_checked},
     remedy::remedy,
     sample::{Sample, Window},
 };
@@ -40,17 +38,15 @@ const HEALTHY: &str = "healthy";
 const UNHEALTHY: &str = "unhealthy";
 const UNREACHABLE: &str = "unreachable";
 const UNKNOWN: &str = "unknown";
-/// Less unused space than this is not worth a defragmentation.
-const UNUSED_BYTES_MIN: u64 = 100 << 20;
-/// A shorter history is harmless.
-const REVISIONS_MIN: i64 = 10_000;
+/// Automatic compaction first runs after its retention period, which the API does not report.
+const COMPACTION_WAIT: Duration = Duration::from_secs(24 * 3600);
 
 /// The document of `status --endpoints`.
 #[derive(Debug, Default, Serialize)]
 pub struct UnmanagedStatus {
     schema: u32,
     pub cluster_id: String,
-    /// 0 behind a grpc-proxy, which hides the member list.
+    /// 0 if the member list cannot be read, as behind a grpc-proxy.
     pub voters: usize,
     pub healthy_voters: usize,
     /// The voters that were not asked.
@@ -65,16 +61,21 @@ pub struct UnmanagedStatus {
     pub not_checked: Vec<Finding>,
 }
 
-/// Spends at most a quarter of `limit` on sampling a disk.
+/// Spends at most a quarter of `limit` on sampling a disk, and another on confirming a failed link.
 pub async fn status(
     options: &EndpointOptions,
     metrics_urls: &[String],
     limit: Duration,
     now: SystemTime,
 ) -> Result<UnmanagedStatus, Failure> {
-    let view = Box::pin(ClusterView::survey(options)).await?;
+    let view = match Box::pin(ClusterView::survey(options)).await {
+        Ok(view) => view,
+        Err(failure) => {
+            return Box::pin(unanswered::leaderless(options, metrics_urls)).await.ok_or(failure);
+        }
+    };
     let window = Window::AtMost(rules::WINDOW.min(limit / 4));
-    Ok(Box::pin(observe(&view, metrics_urls, window, now)).await.0)
+    Ok(Box::pin(observe(&view, options, metrics_urls, window, now)).await.0)
 }
 
 /// Adds the checks that cost more, or that etcd logs as rejected connections.
@@ -83,10 +84,20 @@ pub async fn diagnose(
     metrics_urls: &[String],
     now: SystemTime,
 ) -> Result<Diagnosis, Failure> {
-    let view = Box::pin(ClusterView::survey(options)).await?;
+    let view = match Box::pin(ClusterView::survey(options)).await {
+        Ok(view) => view,
+        Err(failure) => {
+            let status =
+                Box::pin(unanswered::leaderless(options, metrics_urls)).await.ok_or(failure)?;
+            return Ok(conclude(status, Vec::new(), Vec::new()));
+        }
+    };
     let (mut status, mut findings, mut notes) =
-        Box::pin(observe(&view, metrics_urls, Window::Whole(rules::WINDOW), now)).await;
+        Box::pin(observe(&view, options, metrics_urls, Window::Whole(rules::WINDOW), now)).await;
     notes.extend(rules::of_members(&status.members));
+    if options.discovers_members {
+        notes.extend(links::closed_ports(&view).await);
+    }
     let mut problems = rules::of_versions(status.members.iter());
     if status.voters > 1 && view.healthy_voters().count() > 1 {
         match Box::pin(hashes::compare(&view)).await {
@@ -123,6 +134,11 @@ pub async fn diagnose(
         status.add(Problem::of_cluster(ProblemCode::AuthenticationOff, text));
     }
     status.extend(problems);
+    Ok(conclude(status, findings, notes))
+}
+
+/// Adds the problems of `status`, and the checks that could not run.
+fn conclude(status: UnmanagedStatus, mut findings: Vec<Finding>, notes: Vec<Problem>) -> Diagnosis {
     findings.extend(status.problems.iter().map(finding));
     findings.extend(status.not_checked);
     let on_host = crate::doctor::ON_HOST.into_iter().chain([Check::Settings]);
@@ -136,7 +152,7 @@ pub async fn diagnose(
         let is_partial = has_certificate && check == Check::Certificates;
         Finding::not_checked(check, if is_partial { partly } else { text }, remedy)
     }));
-    Ok(Diagnosis::of_unmanaged(findings, status.problems, notes))
+    Diagnosis::of_unmanaged(findings, status.problems, notes)
 }
 
 fn finding(problem: &Problem) -> Finding {
@@ -154,20 +170,32 @@ fn finding(problem: &Problem) -> Finding {
 /// Also returns the checks that passed, and the notes from the metrics.
 async fn observe(
     view: &ClusterView,
+    options: &EndpointOptions,
     metrics_urls: &[String],
     window: Window,
     now: SystemTime,
 ) -> (UnmanagedStatus, Vec<Finding>, Vec<Problem>) {
-    let (samples, certificates) = tokio::join!(
+    let (samples, certificates, others) = tokio::join!(
         join_all(view.answers.iter().map(|it| Sample::take(view, it, metrics_urls, window))),
         join_all(view.answers.iter().map(|it| it.reader.certificate())),
+        unanswered::metrics(view, options, metrics_urls),
     );
-    let (mut status, mut passed, mut notes) = (evaluate(view, &samples), Vec::new(), Vec::new());
+    let (mut status, mut passed, mut notes) =
+        (evaluate(view, &samples, &others), Vec::new(), Vec::new());
+    let (Window::AtMost(pause) | Window::Whole(pause)) = window;
+    let down = DownLinks::confirmed(view, &samples, pause, now).await;
+    down.problems(view).for_each(|it| status.add(it));
+    if let Some(bound) = down.tolerance(view) {
+        status.tolerance = status.tolerance.min(Some(bound));
+    }
+    if samples.iter().flatten().all(|it| it.last.is_younger_than(COMPACTION_WAIT, now)) {
+        status.problems.retain(|it| it.code != ProblemCode::NoCompaction);
+    }
     for (answer, sample) in view.answers.iter().zip(&samples) {
         let name = view.name_of(answer.status.member);
-        notes.extend(
-            sample.iter().flat_map(|it| rules::of_metrics(&name, &it.first, &it.last, now)),
-        );
+        notes.extend(sample.iter().flat_map(|it| {
+            rules::of_metrics(&name, &it.first, &it.last, |id| view.name_of(id), now)
+        }));
     }
     for (url, cause) in &view.unreachable {
         if !view.members.iter().any(|it| it.client_urls.contains(url)) {
@@ -195,8 +223,8 @@ async fn observe(
     (status, passed, notes)
 }
 
-/// `samples` has one item for each answer.
-fn evaluate(view: &ClusterView, samples: &[Option<Sample>]) -> UnmanagedStatus {
+/// `samples` has one item for each answer. `others` are the metrics of members without one.
+fn evaluate(view: &ClusterView, samples: &[Option<Sample>], others: &[Metrics]) -> UnmanagedStatus {
     let behind_proxy = view.answers.iter().filter(|_| view.members.is_empty()).map(|it| Member {
         id: it.status.member,
         name: String::new(),
@@ -206,6 +234,18 @@ fn evaluate(view: &ClusterView, samples: &[Option<Sample>]) -> UnmanagedStatus {
     });
     let listed = view.members.iter().cloned().chain(behind_proxy);
     let mut members = Vec::from_iter(listed.map(|it| member_report(view, &it, samples)));
+    for member in &mut members {
+        let mut pages = samples.iter().flatten().map(|it| &it.last).chain(others);
+        let links =
+            pages.find(|it| it.member == member.id).and_then(|it| links::describe(view, it));
+        if let (Some(reason), Some(links)) = (&mut member.reason, links) {
+            *reason = if links.starts_with(reason.as_str()) {
+                links
+            } else {
+                format!("{reason}; {links}")
+            };
+        }
+    }
     agent::clear_stale_leaders(&mut members);
     let mut status = UnmanagedStatus::new(view.id.to_string(), members);
     view.disagreements().into_iter().for_each(|it| status.add(it));
@@ -369,6 +409,9 @@ impl UnmanagedStatus {
 
     pub fn summary(&self) -> String {
         let Self { cluster_id, voters, healthy_voters, .. } = self;
+        if self.members.is_empty() {
+            return "the cluster cannot be read".to_owned();
+        }
         if *voters == 0 {
             let verb = if self.members.iter().any(|it| it.reason.is_none()) {
                 "serves"
@@ -383,6 +426,7 @@ impl UnmanagedStatus {
             _ if has(ProblemCode::MemberDivergent) || has(ProblemCode::DataDisputed) => {
                 ", DATA DIFFERS".to_owned()
             }
+            _ if has(ProblemCode::CorruptAlarm) => ", NO WRITES (CORRUPT alarm)".to_owned(),
             (Some(_), _) if has(ProblemCode::QuotaFull) => {
                 ", NO WRITES (space quota full)".to_owned()
             }
@@ -397,59 +441,6 @@ impl UnmanagedStatus {
         };
         format!("cluster {cluster_id}: {healthy_voters} of {voters} voters healthy{rest}")
     }
-}
-
-fn member_problems(members: &[MemberReport]) -> Vec<Problem> {
-    let mut found = agent::warnings_from_api(members);
-    for member in members {
-        let of_member = |code, text: &str| Problem::of_node(code, &member.name, text);
-        found
-            .extend(member.reason.as_deref().map(|it| of_member(ProblemCode::MemberUnhealthy, it)));
-        if let (Some(bytes), Some(in_use)) = (member.db_bytes, member.db_in_use_bytes)
-            && bytes.saturating_sub(in_use) >= in_use.max(UNUSED_BYTES_MIN)
-        {
-            let [bytes, in_use] = [bytes, in_use].map(shown_bytes);
-            found.push(of_member(
-                ProblemCode::Fragmented,
-                &format!("only {in_use} of its {bytes} database is in use"),
-            ));
-        }
-    }
-    let revision = members.iter().filter_map(|it| it.revision).max().unwrap_or(0);
-    if revision >= REVISIONS_MIN
-        && members.iter().filter_map(|it| it.compact_revision).max() == Some(0)
-    {
-        let text =
-            format!("the history has never been compacted; {revision} revisions are retained");
-        found.push(Problem::of_cluster(ProblemCode::NoCompaction, text));
-    }
-    let versions: BTreeSet<&str> = members.iter().filter_map(|it| it.version.as_deref()).collect();
-    if versions.len() > 1 {
-        let text =
-            format!("the members run different versions: {}", Vec::from_iter(versions).join(", "));
-        found.push(Problem::of_cluster(ProblemCode::MixedVersions, text));
-    }
-    found
-}
-
-fn not_checked(member: &MemberReport) -> Option<Finding> {
-    let (text, remedy) = if !Release::parse(member.version.as_deref()?)?
-        .can(Capability::DetailedStatus)
-    {
-        ("this version does not report its alarms and unused space", "run `etcdctl alarm list`")
-    } else if member.quota_bytes.is_none() || member.compact_revision.is_none() {
-        (
-            if member.quota_bytes.is_none() {
-                "no metrics were found for its quota, compaction, disk and load"
-            } else {
-                "no metrics were found for its compaction, disk and load"
-            },
-            "pass etcd's --listen-metrics-urls to --metrics-urls. For k3s and RKE2, that is http://127.0.0.1:2381 on the member's host; their option etcd-expose-metrics opens the port to other hosts",
-        )
-    } else {
-        return None;
-    };
-    Some(Finding::not_checked(Check::Cluster, format!("{}: {text}", member.name), remedy))
 }
 
 #[cfg(test)]
@@ -485,7 +476,7 @@ mod tests {
             db_bytes: Some(900 << 20),
             db_in_use_bytes: Some(1 << 20),
             quota_bytes: Some(1 << 30),
-            revision: Some(REVISIONS_MIN),
+            revision: Some(members::REVISIONS_MIN),
             compact_revision: Some(0),
             fsync_ms: Some(500),
             errors: vec!["memberID:1 alarm:CORRUPT".to_owned()],
@@ -498,6 +489,7 @@ mod tests {
             "corrupt-alarm quota-nearly-full slow-disk unsound-version fragmented no-compaction mixed-versions"
         );
         assert!(status.problems.iter().all(|it| !it.to_string().contains("etcd-manager")));
+        assert!(status.summary().ends_with("(CORRUPT alarm)"));
         assert_eq!(status.not_checked.len(), 1, "the second member has no metrics");
     }
 }

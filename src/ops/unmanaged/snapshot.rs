@@ -252,14 +252,16 @@ impl Votes {
                 "the backup is unconfirmed: no second member confirmed the data of {node}. Pass --cluster, or the URLs of two healthy voters"
             )));
         }
-        let text = format!(
-            "the data of {node} differs from that of {}. Compare the members with `etcdctl endpoint hashkv --cluster`",
-            self.different.join(", ")
-        );
+        let text = |odd: &str, rest: &str| {
+            format!(
+                "the data of {odd} differs from that of {rest}. Compare the members with `etcdctl endpoint hashkv --cluster`"
+            )
+        };
+        let different = self.different.join(", ");
         if self.different.len() > self.same.len() {
-            Err(Failure::failed(text))
+            Err(Failure::failed(text(node, &different)))
         } else {
-            Ok(Some(text))
+            Ok(Some(text(&different, &format!("{node}, {}", self.same.join(", ")))))
         }
     }
 }
@@ -305,5 +307,9 @@ mod tests {
         assert_eq!(warns(1, 0), Some(false));
         assert_eq!([warns(0, 0), warns(1, 1)], [Some(true); 2]);
         assert_eq!([warns(0, 1), warns(1, 2)], [None; 2]);
+        let votes = Votes { same: vec!["b".to_owned()], different: vec!["c".to_owned()] };
+        assert!(
+            votes.verdict("a").ok().flatten().unwrap().contains("of c differs from that of a, b")
+        );
     }
 }

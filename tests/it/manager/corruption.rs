@@ -205,6 +205,23 @@ fn soak_a_member_of_every_other_version_is_outvoted_and_replaced() -> Result<()>
 }
 
 #[test]
+fn soak_doctor_compares_the_hashes() -> Result<()> {
+    let managed = Managed::new(3, &binary(Kind::Real35)?)?;
+    managed.ended(&["apply"], 0)?;
+    fill(&managed)?;
+    await_comparison(&managed, 1)?;
+    let report = managed.ended(&["doctor", "--output", "json"], 0)?;
+    ensure!(report.contains("n1, n2, n3 have the same hash"), "{report}");
+    flip_in_running_etcd(&managed, 1, &[])?;
+    let report = managed.ended(&["doctor", "--output", "json"], 1)?;
+    ensure!(report.contains(phrases::health::DIFFERS_FROM_MAJORITY), "{report}");
+    await_status(&managed, "n2 is named", |status| status["divergent"] == json!(["n2"]))?;
+    let line = managed.ended(&["status", "--check"], 2)?;
+    ensure!(line.matches(phrases::health::DIFFERS_FROM_MAJORITY).count() == 1, "{line}");
+    Ok(())
+}
+
+#[test]
 fn soak_the_regular_comparison_names_a_member_of_etcd_3_3() -> Result<()> {
     let managed = Managed::new(3, &binary(Kind::Real33)?)?;
     managed.ended(&["apply"], 0)?;

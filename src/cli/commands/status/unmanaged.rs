@@ -16,7 +16,6 @@ use super::{plugin::PluginOutput, verdict::State};
 pub(super) fn text(status: &UnmanagedStatus, has_colour: bool) -> String {
     let mut page = Page::new(WIDTH, has_colour);
     page.paragraph(&status.summary(), Tone::Strong);
-    page.gap();
     let headings = ["NAME", "HEALTH", "ROLE", "VERSION", "REVISION", "SIZE", "IN USE", "QUOTA"];
     let mut rows = vec![headings.map(String::from).to_vec()];
     for member in &status.members {
@@ -32,7 +31,10 @@ pub(super) fn text(status: &UnmanagedStatus, has_colour: bool) -> String {
         ];
         rows.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).to_vec());
     }
-    page.line(&base::table(&rows));
+    if !status.members.is_empty() {
+        page.gap();
+        page.line(&base::table(&rows));
+    }
     for problem in &status.problems {
         let (label, tone) = if problem.is_failure() {
             ("problem:", Tone::Bad)

@@ -36,6 +36,14 @@ impl Verdict {
         // The headline states a full quota.
         let critical = found
             .next_if(|it| it.severity == Severity::Critical && it.code != ProblemCode::QuotaFull);
+        // An outvoted member is also unhealthy, for the same reason.
+        let outvoted = critical
+            .as_ref()
+            .filter(|it| it.code == ProblemCode::MemberDivergent)
+            .map(|it| it.subject.clone());
+        let found = found.filter(|it| {
+            it.code != ProblemCode::MemberUnhealthy || Some(&it.subject) != outvoted.as_ref()
+        });
         let critical = critical.map(|it| match report.control_fault() {
             Some(fault) if it.code == ProblemCode::AgentsLackQuorum => fault,
             _ => it.text,

@@ -50,7 +50,12 @@ pub(super) fn remedy(code: &ProblemCode) -> String {
         ProblemCode::AuthenticationOff => {
             "give every client credentials. Then use TLS with etcd's --client-cert-auth, or create the user root and run `etcdctl auth enable`"
         }
-        _ => "check that member's service, log, disk and network",
+        ProblemCode::LinkDown => {
+            "open the peer port in both directions, and check both members' --listen-peer-urls and peer certificates. Restart no other member until then"
+        }
+        _ => {
+            "check that member's service and log. If it is unreachable or lacks peers, check the network; otherwise its disk and CPU"
+        }
     };
     text.to_owned()
 }

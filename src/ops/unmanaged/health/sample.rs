@@ -21,6 +21,7 @@ pub(super) enum Window {
 
 #[derive(Debug)]
 pub(super) struct Sample {
+    pub(super) url: String,
     pub(super) first: Metrics,
     pub(super) last: Metrics,
 }
@@ -47,7 +48,7 @@ impl Sample {
         let pages =
             join_all(sources.map(async |url| Some((url, reader.metrics(url, id).await?)))).await;
         let (url, first) = pages.into_iter().flatten().next()?;
-        let mut sample = Self { last: first.clone(), first };
+        let mut sample = Self { url: url.clone(), last: first.clone(), first };
         let (Window::AtMost(length) | Window::Whole(length)) = window;
         let end = Instant::now() + length;
         let can_sync = answer.fault.is_none() && can_cause_syncs(view);

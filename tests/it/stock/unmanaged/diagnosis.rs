@@ -15,6 +15,7 @@ use crate::harness::{
     child::Process,
     cluster::{Cluster, READY},
     oracle::{self, Kind},
+    phrases,
     ports::Port,
     safety::ensure_safety,
     skip, wait,
@@ -148,6 +149,10 @@ async fn soak_a_slow_disk_and_unusual_load_are_named_in_every_version() -> Resul
             }
             ensure!(grants.join_all().await.iter().all(Result::is_ok));
         }
+        // A long history is no warning yet, because automatic compaction may still be waiting.
+        for _ in 0..10_000 {
+            api.put("history", "").await?;
+        }
         let pid = cluster.nodes[0].process.as_ref().context("it runs")?.pid();
         let delay =
             format!("-f -p {pid} -e trace=fdatasync -e inject=fdatasync:delay_enter=1200000");
@@ -229,6 +234,7 @@ async fn soak_elections_learners_and_certificates_are_named_in_every_version() -
             "openssl req -new -key server.key -subj /CN=peer | openssl x509 -req -CA ca.crt -CAkey ca.key -days -1 -out peer.crt",
         )?;
         let report = shell.json(1, DOCTOR)?;
+        ensure!(!report.to_string().contains("member promote"), "it has never started: {report}");
         for code in [
             "frequent-elections",
             "learner-waiting",
@@ -282,6 +288,50 @@ async fn soak_the_listeners_of_common_installations_are_understood() -> Result<(
         wait::until_blocking(READY, "the stopped member is noticed", || {
             shell.says(1, &check, "m2:")
         })?;
+        cluster.nodes[1].kill();
+        wait::until_blocking(READY, "the last member is cut off", || {
+            shell.says(2, &check, phrases::health::WITHOUT_PEERS)
+        })?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn soak_a_failed_link_and_a_lost_quorum_are_named_with_authentication_on() -> Result<()> {
+    for kind in [Kind::Real35, Kind::Real37] {
+        let mut cluster = Cluster::start(kind, 3, &[]).await?;
+        let (mut shell, ports) = (Shell::new(&cluster)?, Port::take_many(2)?);
+        let leader = cluster.leader().await?;
+        shell.variables.insert("URL", cluster.nodes[leader].url());
+        let followers = Vec::from_iter((0..3).filter(|it| *it != leader));
+        // Both still connect to the leader, but neither can connect to the other.
+        for (at, port) in followers.iter().zip(&ports) {
+            let node = &mut cluster.nodes[*at];
+            node.kill();
+            node.set_flag("--listen-peer-urls", &port.url());
+            node.start()?;
+            cluster.ready().await?;
+        }
+        shell.run(
+            0,
+            "etcdctl user add root:secret; etcdctl user grant-role root root; etcdctl auth enable",
+        )?;
+        shell.variables.insert("ETCDCTL_USER", "root:secret".to_owned());
+        let names = Vec::from_iter(followers.iter().map(|it| format!("m{it}")));
+        let text = phrases::health::unlinked(names.join(" and "));
+        wait::until_blocking(READY, "the link is reported", || shell.says(1, CHECK, &text))?;
+        let report = shell.json(1, DOCTOR)?;
+        ensure!(
+            subjects(&report, "link-down") == [""]
+                && subjects(&report, "peer-port-closed") == names,
+            "{report}"
+        );
+
+        for at in followers {
+            cluster.nodes[at].kill();
+        }
+        wait::until_blocking(READY, "the quorum is missed", || shell.says(2, CHECK, "no leader"))?;
+        ensure!(subjects(&shell.json(1, DOCTOR)?, "quorum-unknown") == [""]);
     }
     Ok(())
 }
