@@ -14,6 +14,7 @@ mod dirs;
 pub(crate) mod error;
 mod inspect;
 pub(crate) mod kit;
+mod leftovers;
 mod metered;
 pub(crate) mod notes;
 mod pace;
@@ -106,6 +107,7 @@ pub(crate) struct Schedule {
     reverify: reverify::Queue,
     /// Lets a follower take over from a leader that cannot back up.
     standby: Standby,
+    leftovers: leftovers::Leftovers,
 }
 
 impl Schedule {
@@ -154,7 +156,10 @@ impl Schedule {
         if std::mem::take(&mut cluster.backups.space.lock().has_improved) {
             (self.failed, self.verified) = (None, None);
         }
-        self.maintain_directories(dirs, &record).await;
+        Box::pin(self.leftovers.remove(dirs)).await;
+        if self.maintain_directories(dirs, &record).await {
+            return;
+        }
         self.triggers.review(dirs, &record).await;
         self.reverify.step(dirs, &record).await;
         if cluster.leader_term().is_none() {
@@ -246,12 +251,13 @@ impl Schedule {
     }
 
     /// Prunes the directories, copies the last backup into each, and updates this host's warning.
-    async fn maintain_directories(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
+    /// Returns whether a new backup has interrupted the copy.
+    async fn maintain_directories(&mut self, dirs: &BackupDirs, record: &BackupRecord) -> bool {
         let rules = (record.clone(), dirs.spec.for_dirs().keep, dirs.keyring.clone());
         let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
         let is_sound = self.maintenance_failed.is_none() && dirs.faults.is_empty();
         if is_waiting || is_sound && self.maintained_for.as_ref() == Some(&rules) {
-            return;
+            return false;
         }
         // Prune first, because a directory may be too full for the copy.
         let mut faults = dirs.faults.clone();
@@ -261,6 +267,7 @@ impl Schedule {
             Ok(copy::Fetched::Copied) => {
                 faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()));
             }
+            Ok(copy::Fetched::Interrupted) => return true,
             Ok(_) => {}
             Err(error) => faults.push(error.to_string()),
         }
@@ -277,6 +284,7 @@ impl Schedule {
             Self::PROBLEM,
             (!faults.is_empty()).then(|| faults.join("; ")),
         );
+        false
     }
 
     /// The last backup, if it is not verified yet. A failed verification is retried after

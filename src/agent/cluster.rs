@@ -278,6 +278,8 @@ pub(crate) struct Backups {
     pub(crate) lock: tokio::sync::Mutex<()>,
     /// Leads to the backup that is being fetched, if any.
     pub(crate) copying: Mutex<std::sync::Weak<backup::BackupId>>,
+    /// Each new backup holds a clone while it waits for `lock`.
+    pub(crate) waiting: Arc<()>,
     /// Held while a directory is refilled from other copies, which may be slow. Take it before `lock`.
     pub(crate) refill_lock: tokio::sync::Mutex<()>,
     /// Limits concurrent operations on each backup directory.

@@ -435,6 +435,15 @@ impl fmt::Display for StateRange {
     }
 }
 
+impl Fault {
+    /// The text for a reader on another machine. `host` has the catalog's local directories.
+    #[must_use]
+    pub fn on_host(&self, host: Option<&str>) -> String {
+        let host = host.filter(|_| self.location.is_absolute());
+        host.map_or_else(|| self.to_string(), |host| format!("{host}:{self}"))
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.location.display(), self.reason)

@@ -224,7 +224,7 @@ pub(crate) fn describe(id: DeltaId, error: io::Error) -> io::Error {
     match error.kind() {
         kind if is_io || kind == ErrorKind::NotFound => error,
         NO_KEY => io::Error::new(NO_KEY, format!("{id} is encrypted: {error}")),
-        _ => damaged(format!("{id} is damaged: {error}")),
+        _ => damaged(format!("{id} is damaged: {}", crate::packing::decoding_fault(&error))),
     }
 }
 

@@ -74,7 +74,7 @@ pub(crate) fn unpack(
     let evaluated = |error: io::Error| {
         // Errors from the disk have an OS error code; decoding errors do not.
         let is_unread = error.raw_os_error().is_some() || StoreError::caused(&error);
-        if is_unread { error } else { wrong(&error.to_string()) }
+        if is_unread { error } else { wrong(&decoding_fault(&error)) }
     };
     let mut stored = Hashed::new(from);
     let mut packed: Box<dyn Read> = Box::new(BufReader::with_capacity(CHUNK_BYTES, &mut stored));
@@ -107,6 +107,14 @@ pub(crate) fn unpack(
         return Err(wrong("the snapshot's checksum does not match its manifest"));
     }
     Ok(())
+}
+
+/// The text of a decoder's error. zstd calls its output "restored data", which misleads during a restore.
+pub(crate) fn decoding_fault(error: &io::Error) -> String {
+    error.to_string().replace(
+        "Restored data doesn't match checksum",
+        "the file's content does not match its checksum",
+    )
 }
 
 /// Adapts a [`DiskFile`] to sequential reads and writes.

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use control::{BackupRecord, TakenBackup};
 use futures::{FutureExt as _, StreamExt as _, stream::BoxStream};
 use host::BoxError;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::MutexGuard,
+    time::{Instant, sleep, timeout},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use wire::agentpb::{BackupChunk, BackupRequest};
@@ -19,7 +22,10 @@ use super::{
     pace::Pace,
     zones,
 };
-use crate::{background::Periodic as _, cluster::AgentContext, group::connection::Target, hosts};
+use crate::{
+    background::Periodic as _, cluster::AgentContext, group::connection::Target, hosts,
+    progress::ProgressSender,
+};
 
 /// The timeout for the first message of a transfer.
 const FIRST_MAX: Duration = Duration::from_secs(30);
@@ -34,6 +40,36 @@ pub(super) enum Fetched {
     Copied,
     /// The backup was taken before encryption was enabled.
     SkippedPlain,
+    /// A rate-limited copy was stopped for a new backup on this host.
+    Interrupted,
+}
+
+/// Takes `backups.lock`, which a rate-limited copy then releases.
+pub(super) async fn lock_for_backup<'a>(
+    cluster: &'a AgentContext,
+    progress: &ProgressSender,
+) -> MutexGuard<'a, ()> {
+    let backups = &cluster.backups;
+    if let Ok(guard) = backups.lock.try_lock() {
+        return guard;
+    }
+    let copied = backups.copying.lock().upgrade().map(|id| format!("the copy of backup {id}"));
+    let work = copied.as_deref().unwrap_or("another backup, a verification or a defragmentation");
+    progress.waiting(format!("waiting for {work} on the agent's host"));
+    let _waiting = Arc::clone(&backups.waiting);
+    backups.lock.lock().await
+}
+
+/// Returns once this host waits to take a backup, or has taken the latest one.
+async fn until_own_backup(dirs: &BackupDirs) {
+    let has_taken = || {
+        let state = dirs.cluster.control.state();
+        let last = state.backup.as_ref().and_then(|it| it.taken.as_ref());
+        last.is_some_and(|(taken, _)| taken.host == dirs.host)
+    };
+    while Arc::strong_count(&dirs.cluster.backups.waiting) == 1 && !has_taken() {
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Fetches the last backup into each of this host's directories that lacks it.
@@ -54,7 +90,15 @@ pub(super) async fn fetch_last(
         let (dir, owned) = (store.dir(), store.clone());
         let fetched = match dirs.work(dir, move || owned.find(id)).await {
             Ok(Some(_)) => continue,
-            Ok(None) => fetch(dirs, taken, id, store).await,
+            Ok(None) => tokio::select! {
+                biased;
+                () = until_own_backup(dirs), if dirs.spec.copy_rate.is_some() => {
+                    // The next backup or copy removes the partial file.
+                    tracing::info!("stopped copying backup {id} for a new backup");
+                    return Ok(Fetched::Interrupted);
+                }
+                fetched = Box::pin(fetch(dirs, taken, id, store)) => fetched,
+            },
             Err(why) => Err(why),
         };
         match fetched {
@@ -152,6 +196,9 @@ async fn resume(
 ) -> Result<Contents, BoxError> {
     let mut chunks = open(cluster, from, manifest.id, offset).await?;
     let resumes = chunks.message().await?.is_some_and(|first| first.offset == offset);
+    if resumes {
+        tracing::info!("resuming the copy of backup {} at byte {offset}", manifest.id);
+    }
     Ok(if resumes { contents(chunks) } else { futures::stream::empty().boxed() })
 }
 

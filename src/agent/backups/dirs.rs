@@ -32,7 +32,7 @@ pub(super) const BYTES_A_SECOND: u64 = 1 << 20;
 /// occupy.
 const AT_ONCE: usize = 3;
 /// The default scratch directory, under the first usable backup directory.
-const SCRATCH: &str = "scratch";
+pub(super) const SCRATCH: &str = "scratch";
 /// The file in the state directory that lists the directories that have held a backup.
 const KNOWN: &str = "backup-folders";
 

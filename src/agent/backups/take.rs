@@ -103,7 +103,7 @@ pub(super) async fn take(
     kind: BackupKind,
     progress: &ProgressSender,
 ) -> Result<Taken, BackupError> {
-    let _guard = cluster.backups.lock.lock().await;
+    let _guard = super::copy::lock_for_backup(cluster, progress).await;
     let dirs = BackupDirs::of(cluster).await?;
     dirs.clear_temporary().await?;
     // Read the last state before the snapshot, because another agent may take a backup meanwhile.

@@ -335,6 +335,14 @@ fn least_time(step: Step, rate: Option<u64>) -> Duration {
     if step.has_more { limited } else { limited.max(POLL_INTERVAL) }
 }
 
+/// Describes the copy that the leader agent must finish before it can upload.
+fn awaited_copy(answers: &[hosts::HostAnswer], desired: &BackupSpec) -> Option<String> {
+    let leader = answers.iter().find(|it| it.leads)?;
+    let (host, id) = (&leader.host, leader.facts.as_ref().ok()?.copied_backup.as_ref()?);
+    let limit = desired.copy_rate.map_or("", |_| " (limited by max-copy-bytes-per-second)");
+    Some(format!("the upload waits for host {host} to copy backup {id}{limit}"))
+}
+
 /// Waits until every object store has the last backup, whichever agent uploads it. With `verified`,
 /// also waits for its verification result.
 pub(super) async fn await_uploads(
@@ -348,12 +356,23 @@ pub(super) async fn await_uploads(
         return Ok(());
     };
     let (id, mut faults) = (taken.id.parse::<BackupId>()?, Vec::new());
+    // The leader may have to copy an earlier backup and this one, each after its zone's relay.
+    let stalls_max = STALLS_MAX + 4 * time_for(taken.bytes, desired.copy_rate);
     for (at, url) in desired.stores.iter().enumerate() {
-        progress.step(format!("uploading the backup to {url}")).await;
+        let mut shown = String::new();
         let (mut last, mut moved, mut worked) = (None, Instant::now(), Instant::now());
         loop {
-            let report = uploads(&desired, &hosts::ask_all_hosts(cluster, &spec, None).await)
-                .swap_remove(at);
+            let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
+            let report = uploads(&desired, &answers).swap_remove(at);
+            let step = awaited_copy(&answers, &desired)
+                .unwrap_or_else(|| format!("uploading the backup to {url}"));
+            if step != shown {
+                progress.step(step.clone()).await;
+                shown = step;
+            } else if report.progress.is_none() && last.is_some() {
+                // Replaces the last figures of a transfer that has finished.
+                progress.waiting(step);
+            }
             let there = if verified { report.verified } else { report.backup };
             if there.and_then(|it| it.parse().ok()) >= Some(id) {
                 break;
@@ -365,7 +384,7 @@ pub(super) async fn await_uploads(
             if report.failure.is_none() {
                 worked = Instant::now();
             }
-            if worked.elapsed() > FAILS_MAX || moved.elapsed() > STALLS_MAX {
+            if worked.elapsed() > FAILS_MAX || moved.elapsed() > stalls_max {
                 let why =
                     report.failure.as_deref().unwrap_or("no progress; see `etcd-manager status`");
                 faults.push(format!("{url}: {why}"));

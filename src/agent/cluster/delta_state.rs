@@ -67,7 +67,7 @@ pub(crate) struct Failure {
 /// Revisions that this host did not record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Gap {
-    /// The last revision before the gap.
+    /// The last revision before the gap; 0 if there is no backup.
     pub(crate) after: i64,
     /// The gap is closed once the latest backup and its deltas reach this state.
     pub(crate) needs: BackupId,
@@ -87,6 +87,14 @@ pub(crate) struct Closed {
 impl Gap {
     pub(crate) fn new(after: i64, needs: BackupId, reason: String) -> Self {
         Self { after, needs, reason, is_announced: false, closed: None }
+    }
+
+    /// Completes a sentence that starts with "the deltas".
+    pub(crate) fn describe(&self) -> String {
+        match self.after {
+            0 => format!("have no backup to start from: {}", self.reason),
+            after => format!("have a gap after revision {after}: {}", self.reason),
+        }
     }
 }
 
@@ -189,6 +197,13 @@ impl DeltaState {
 
 fn gap_warning(gap: &Gap, now_ms: u64) -> Option<String> {
     let consequence = match gap.closed {
+        None if gap.after == 0 => "A new backup starts automatically".to_owned(),
+        Some(Closed { by, at_ms }) if gap.after == 0 => {
+            return (now_ms < at_ms + CLOSED_GAP_SHOWN_MS).then(|| format!(
+                "{} before {by}. `etcd-manager backup list` shows which revisions can be restored",
+                gap.reason
+            ));
+        }
         None => {
             "Later revisions cannot be restored until the next backup, which starts automatically"
                 .to_owned()
@@ -200,10 +215,7 @@ fn gap_warning(gap: &Gap, now_ms: u64) -> Option<String> {
         }
         Some(_) => return None,
     };
-    Some(format!(
-        "the deltas have a gap after revision {}: {}. {consequence}",
-        gap.after, gap.reason
-    ))
+    Some(format!("the deltas {}. {consequence}", gap.describe()))
 }
 
 fn time(at_ms: u64) -> humantime::Rfc3339Timestamp {

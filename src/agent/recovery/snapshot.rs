@@ -128,6 +128,7 @@ async fn write(
     let total = catalog.route_of(recipe.backup).map_or(0, |it| it.manifest.snapshot.bytes);
     let (disk, to, read, started) =
         (watched_disk(cluster), file.to_owned(), catalog.clone(), Instant::now());
+    let host = cluster.host.clone();
     let mut work = spawn_blocking(move || {
         disk.left_after(to.parent().unwrap_or(&to), total)?;
         let unknown_leases = recipe.write(&read, &disk, &to)?;
@@ -138,7 +139,12 @@ async fn write(
             bytes: content.bytes,
             sha256: content.sha256,
             unknown_leases,
-            faults: read.faults().iter().take(FAULTS_MAX).map(ToString::to_string).collect(),
+            faults: read
+                .faults()
+                .iter()
+                .take(FAULTS_MAX)
+                .map(|it| it.on_host(host.name()))
+                .collect(),
         })
     });
     loop {

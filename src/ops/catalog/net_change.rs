@@ -65,6 +65,19 @@ pub fn compare(
     }
 }
 
+/// The result of comparing a sequence with itself.
+pub fn unchanged(
+    pairs: &mut PairStream<'_>,
+    visit: &mut dyn FnMut(Change, &[u8]),
+) -> io::Result<NetChange> {
+    let mut net = NetChange::default();
+    while let Some(pair) = pairs()? {
+        visit(Change::Unchanged, &pair.key);
+        net.unchanged += 1;
+    }
+    Ok(net)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,9 @@ use crate::harness::{
     hosts::{BUCKET, Build, Hosts, OPERATOR, Profile},
     note,
     oracle::Kind,
-    phrases::backup::VERIFYING_DELTAS,
+    phrases::backup::{
+        NO_LATER_WRITES, RESUMING_COPY, STOPPED_COPYING, UPLOAD_WAITS, VERIFYING_DELTAS,
+    },
     release::Release,
     switch::Switch,
     wait,
@@ -23,9 +25,19 @@ const RATE_LIMIT: &str = "[backup]\nmax-copy-bytes-per-second = 150000";
 
 /// Takes a backup, waits until every host has it, and returns its name and the command's output.
 fn back_up(hosts: &Hosts, via: u8) -> Result<(String, String)> {
+    let (id, output) = create(hosts, via)?;
+    await_copies(hosts, &id)?;
+    Ok((id, output))
+}
+
+fn create(hosts: &Hosts, via: u8) -> Result<(String, String)> {
     let output = hosts.succeed(&["backup", "create", "--agent", &agent(via)])?;
     let id = output.split(" created: ").next().and_then(|it| it.rsplit(' ').next());
     let id = id.context("the backup's name")?.to_owned();
+    Ok((id, output))
+}
+
+fn await_copies(hosts: &Hosts, id: &str) -> Result<()> {
     for number in &hosts.numbers {
         wait::until_blocking(SOON, "every host has the backup", || {
             let mut clusters = hosts.backup_dir(*number).read_dir()?.flatten();
@@ -33,7 +45,23 @@ fn back_up(hosts: &Hosts, via: u8) -> Result<(String, String)> {
             anyhow::Ok(())
         })?;
     }
-    Ok((id, output))
+    Ok(())
+}
+
+/// Waits until a host has a part of a backup. Returns the name of the cluster's directory.
+fn await_part(hosts: &Hosts, number: u8, id: &str) -> Result<String> {
+    let is_part = |file: std::fs::DirEntry| {
+        let name = file.file_name().to_string_lossy().into_owned();
+        name.starts_with(id)
+            && name.contains(".part")
+            && file.metadata().is_ok_and(|it| it.len() > 0)
+    };
+    wait::until_blocking(SOON, "the copy has started", || {
+        let mut clusters = hosts.backup_dir(number).read_dir()?.flatten();
+        let cluster = clusters
+            .find(|it| it.path().read_dir().is_ok_and(|files| files.flatten().any(is_part)));
+        anyhow::Ok(cluster.context("no partial file")?.file_name().to_string_lossy().into_owned())
+    })
 }
 
 /// Writes and deletes keys after a backup. Returns how many copies of them a diff and an undo download.
@@ -103,6 +131,12 @@ fn each_step_runs_once(server: Kind) -> Result<()> {
         let revision = hosts.fill("/fill/", 1)?;
         hosts.etcdctl(&["compact", "--physical", &(revision - 1).to_string()])?;
     }
+    let output = wait::until_blocking(SOON, "a diff of an idle cluster", || {
+        let output = hosts.succeed(&["backup", "diff", "--since", "1s", "--agent", &agent(15)])?;
+        ensure!(output.contains(NO_LATER_WRITES), "{output}");
+        anyhow::Ok(output)
+    })?;
+    ensure!(output.matches("Reading revision").count() == 1, "{output}");
     let logs: String = hosts.numbers.iter().map(|it| hosts.log_of(*it)).collect();
     for id in backups {
         ensure!(logs.matches(&format!("verifying backup {id}")).count() == 1, "{logs}");
@@ -144,7 +178,21 @@ fn soak_a_backup_enters_each_zone_once_at_the_limited_rate() -> Result<()> {
     hosts.succeed(&["leader", "move", &hosts.node(18)])?;
     switch.take_traffic();
     let started = Instant::now();
-    let (_, output) = back_up(&hosts, 18)?;
+    let (id, output) = create(&hosts, 18)?;
+    // The zone's first host restarts while the second copies from it.
+    let directory = await_part(&hosts, 16, &id)?;
+    hosts.kill_agent(15);
+    let (host, scratch) = (hosts.host(15), hosts.backup_dir(15).join("scratch"));
+    let uuid = directory.rsplit('-').next().context("the cluster's UUID")?;
+    let [own, foreign] =
+        [&*host, "other"].map(|it| scratch.join(format!("{it}-{uuid}-snapshot.db")));
+    std::fs::create_dir_all(&scratch)?;
+    [&own, &foreign].into_iter().try_for_each(|it| std::fs::write(it, "left over"))?;
+    hosts.start_agent(15)?;
+    await_copies(&hosts, &id)?;
+    let log = hosts.log_of(16);
+    ensure!(log.contains(&format!("{RESUMING_COPY} {id}")), "{log}");
+    ensure!(!own.exists() && foreign.exists(), "{}", hosts.log_of(15));
     // Two copies in a row take 12 s each.
     ensure!(started.elapsed() > Duration::from_secs(20));
     let traffic = switch.take_traffic();
@@ -158,4 +206,22 @@ fn soak_a_backup_enters_each_zone_once_at_the_limited_rate() -> Result<()> {
     hosts.numbers.remove(0);
     hosts.leader()?;
     back_up(&hosts, 18).context("without the zone's first host").map(drop)
+}
+
+#[test]
+fn soak_a_limited_copy_delays_an_upload_but_no_backup() -> Result<()> {
+    let mut hosts = Hosts::with_auth(Profile::with(RATE_LIMIT))?;
+    let _bucket = hosts.add_bucket()?;
+    hosts.apply()?;
+    hosts.fill("/fill/", 2 * MEGABYTES)?;
+    let leader = hosts.leader()?;
+    let follower = if leader == 15 { 16 } else { 15 };
+    let (earlier, _) = create(&hosts, leader)?;
+    await_part(&hosts, follower, &earlier)?;
+    let (_, output) = create(&hosts, follower)?;
+    note(&output);
+    let log = hosts.log_of(follower);
+    ensure!(log.contains(&format!("{STOPPED_COPYING} {earlier}")), "{log}");
+    ensure!(output.contains(UPLOAD_WAITS), "{output}");
+    Ok(())
 }

@@ -153,7 +153,7 @@ async fn announce_gap(cluster: &AgentContext) {
     let gap = cluster.backups.deltas.lock().gap.clone();
     let Some(gap) = gap.filter(|gap| !gap.is_announced) else { return };
     let host = cluster.host.name().map(|host| format!(" of host {host}")).unwrap_or_default();
-    let text = format!("the deltas{host} have a gap after revision {}: {}", gap.after, gap.reason);
+    let text = format!("the deltas{host} {}", gap.describe());
     tracing::warn!("{text}");
     let entry = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };
     if cluster.control.commit(entry).await.is_ok()

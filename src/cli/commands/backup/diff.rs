@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backup::{Activity, BackupId, Window};
+use backup::{Activity, BackupId, Certainty, Window};
 use clap::Args;
 use ops::{
     catalog::{
@@ -115,6 +115,8 @@ struct Comparison<'a> {
     until: ExactState<'a>,
     /// Whether `--since` is a time before the earliest recorded state.
     starts_later: bool,
+    /// Whether a requested time is after the last recorded write.
+    ends_earlier: bool,
 }
 
 pub(crate) async fn diff(
@@ -129,14 +131,19 @@ pub(crate) async fn diff(
         list_cluster_backups(&arguments.source, environment, reporter).await?;
     cluster_backups.catalog.spare_object_stores();
     let mut comparison = Comparison::locate(arguments, &cluster_backups, environment.clock.wall())?;
-    let Comparison { since, until, prefix, starts_later, .. } = &mut comparison;
+    let Comparison { since, until, prefix, starts_later, ends_earlier, .. } = &mut comparison;
     let scratch = read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
     reporter.start_progress(arguments.output);
     let mut old = since.read(prefix, &scratch, reporter).map_err(|it| for_option("--since", it))?;
-    let mut new = until.read(prefix, &scratch, reporter).map_err(|it| for_option("--until", it))?;
+    let differs = (since.epoch, since.revision) != (until.epoch, until.revision);
+    let new = differs.then(|| until.read(prefix, &scratch, reporter));
+    let new = new.transpose().map_err(|it| for_option("--until", it))?;
     print::range(since, until, prefix, reporter);
     if *starts_later {
         reporter.note("The backups do not reach back to --since, so this starts at the earliest recorded state.");
+    }
+    if *ends_earlier {
+        reporter.note(&format!("No writes are recorded after revision {}.", until.revision));
     }
     let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
     if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
@@ -148,18 +155,20 @@ pub(crate) async fn diff(
         reporter.step("Comparing keys".to_owned());
     }
     let mut compared = 0_u64;
-    let net = net_change::compare(
-        &mut || old.next_pair(),
-        &mut || new.next_pair(),
-        &mut |change, key| {
-            compared += 1;
-            if arguments.keys {
-                print::key(change, key, reporter);
-            } else {
-                reporter.update(&|| format!("{compared} keys"));
-            }
-        },
-    );
+    let mut visit = |change, key: &[u8]| {
+        compared += 1;
+        if arguments.keys {
+            print::key(change, key, reporter);
+        } else {
+            reporter.update(&|| format!("{compared} keys"));
+        }
+    };
+    let net = match new {
+        Some(mut new) => {
+            net_change::compare(&mut || old.next_pair(), &mut || new.next_pair(), &mut visit)
+        }
+        None => net_change::unchanged(&mut || old.next_pair(), &mut visit),
+    };
     let net = net.map_err(|error| read_keys::scratch_failed(&scratch, &error))?;
     print::net(&net, reporter);
     let history = comparison.list_revisions(reporter);
@@ -202,6 +211,15 @@ async fn running_cluster(arguments: &Diff, spec: Option<&ClusterSpec>) -> Option
     Some(RunningCluster { revision, is_recorded })
 }
 
+/// The last recorded revision, if `point` is a past time after it, as on an idle cluster.
+fn last_recorded_by(backups: &ClusterBackups, point: Point, now: SystemTime) -> Option<Point> {
+    let at = point.selection(now).at.filter(|at| *at <= now)?;
+    let found = backups.catalog.state_at(base::unix_ms(at)).ok()?;
+    let is_trusted = backups.clock_warnings.is_empty() || found.clocks > 1;
+    (is_trusted && found.certainty == Certainty::LastRecorded)
+        .then_some(Point::Revision(found.state.revision))
+}
+
 /// The result of reading the deltas between the two states.
 #[derive(Default)]
 struct History {
@@ -221,8 +239,12 @@ impl<'a> Comparison<'a> {
             read_keys::locate(cluster_backups, &selector, now)
                 .map_err(|it| if point.is_some() { for_option(option, it) } else { it })
         };
-        let until = locate("--until", arguments.until)?;
-        let start = arguments.since.or_else(|| default_start(cluster_backups, &until));
+        let [late_since, late_until] = [arguments.since, arguments.until]
+            .map(|it| last_recorded_by(cluster_backups, it?, now));
+        let ends_earlier = late_since.or(late_until).is_some();
+        let until = locate("--until", late_until.or(arguments.until))?;
+        let start =
+            late_since.or(arguments.since).or_else(|| default_start(cluster_backups, &until));
         let (since, starts_later) = match locate("--since", start) {
             Ok(since) => (since, false),
             Err(failure) => {
@@ -240,7 +262,7 @@ impl<'a> Comparison<'a> {
             return Err(Failure::new(USAGE, text));
         }
         let prefix = arguments.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
-        Ok(Self { arguments, cluster_backups, prefix, since, until, starts_later })
+        Ok(Self { arguments, cluster_backups, prefix, since, until, starts_later, ends_earlier })
     }
 
     fn list_revisions(&self, reporter: &mut dyn Reporter) -> History {
