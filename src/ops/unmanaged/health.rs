@@ -182,6 +182,13 @@ async fn observe(
     );
     let (mut status, mut passed, mut notes) =
         (evaluate(view, &samples, &others), Vec::new(), Vec::new());
+    let is_unused = |url: &&String| samples.iter().flatten().all(|it| it.url != **url);
+    for url in metrics_urls.iter().filter(is_unused).filter(|_| samples.iter().any(Option::is_none))
+    {
+        let text = format!("{url} did not return the metrics of a member that answered");
+        let remedy = "compare --metrics-urls with etcd's --listen-metrics-urls, and check that this machine can reach that port";
+        status.not_checked.insert(0, Finding::not_checked(Check::Cluster, text, remedy));
+    }
     let (Window::AtMost(pause) | Window::Whole(pause)) = window;
     let down = DownLinks::confirmed(view, &samples, pause, now).await;
     down.problems(view).for_each(|it| status.add(it));

@@ -14,7 +14,7 @@ use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, Profile, joined},
     manager::processes_of,
     oracle::Kind,
-    phrases::restore::{BUILT_AGAIN, PREPARING},
+    phrases::restore::{BEING_PREPARED, BUILT_AGAIN, COMMAND_LOST, PREPARING},
     release::Release,
     safety::ensure_safety,
     switch::{Link, Switch},
@@ -99,12 +99,12 @@ fn fails_cleanly_and_then_restores(server: Kind) -> Result<()> {
     let status = hosts.run(&["status"]);
     let cancelled = wait::until_blocking(2 * SOON, "both restores are cancelled", || {
         let events = hosts.succeed(&["events"])?;
-        ensure!(events.contains("interrupted") && events.contains("did not answer"), "{events}");
+        ensure!(events.contains("interrupted") && events.contains(COMMAND_LOST), "{events}");
         Ok(())
     });
     signal(Signal::SIGCONT)?;
     cancelled?;
-    ensure!(joined(restoring)?.code != 0 && status?.out.contains("restore is being prepared"));
+    ensure!(joined(restoring)?.code != 0 && status?.out.contains(BEING_PREPARED));
     await_no_files(&hosts)?;
 
     let (leader, restoring) = (hosts.leader()?, hosts.run_in_background(&restore));

@@ -49,3 +49,5 @@ pub(crate) fn may_keep_running(node: impl Display) -> String {
 pub(crate) fn cluster_is_new(name: impl Display) -> String {
     format!("Cluster {name} does not exist yet")
 }
+pub(crate) const COMMAND_LOST: &str = "the command did not answer";
+pub(crate) const BEING_PREPARED: &str = "restore is being prepared";
