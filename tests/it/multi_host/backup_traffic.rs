@@ -132,11 +132,13 @@ fn each_step_runs_once(server: Kind) -> Result<()> {
         hosts.etcdctl(&["compact", "--physical", &(revision - 1).to_string()])?;
     }
     let output = wait::until_blocking(SOON, "a diff of an idle cluster", || {
-        let output = hosts.succeed(&["backup", "diff", "--since", "1s", "--agent", &agent(15)])?;
-        ensure!(output.contains(NO_LATER_WRITES), "{output}");
-        anyhow::Ok(output)
+        let output = hosts.run(&["backup", "diff", "--since", "1s", "--agent", &agent(15)])?;
+        ensure!(output.code == 0 && output.err.contains(NO_LATER_WRITES), "{output:?}");
+        anyhow::Ok(output.err)
     })?;
-    ensure!(output.matches("Reading revision").count() == 1, "{output}");
+    let reads =
+        output.lines().filter(|it| it.starts_with("Reading revision ") && it.ends_with("..."));
+    ensure!(reads.count() == 1, "{output}");
     let logs: String = hosts.numbers.iter().map(|it| hosts.log_of(*it)).collect();
     for id in backups {
         ensure!(logs.matches(&format!("verifying backup {id}")).count() == 1, "{logs}");
