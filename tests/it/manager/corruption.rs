@@ -211,7 +211,7 @@ fn soak_doctor_compares_the_hashes() -> Result<()> {
     fill(&managed)?;
     await_comparison(&managed, 1)?;
     let report = managed.ended(&["doctor", "--output", "json"], 0)?;
-    ensure!(report.contains("n1, n2, n3 have the same hash"), "{report}");
+    ensure!(report.contains(phrases::health::SAME_HASH), "{report}");
     flip_in_running_etcd(&managed, 1, &[])?;
     let report = managed.ended(&["doctor", "--output", "json"], 1)?;
     ensure!(report.contains(phrases::health::DIFFERS_FROM_MAJORITY), "{report}");

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 pub(crate) const QUORUM_UNKNOWN: &str = "QUORUM UNKNOWN";
 pub(crate) const CUT_OFF: &str = "is cut off from";
-pub(crate) const WITHOUT_PEERS: &str = "it has no leader, and is connected to 0 of";
+pub(crate) const SAME_HASH: &str = "have the same hash";
 pub(crate) const NO_WRITES: &str = "NO WRITES";
 pub(crate) const UNMANAGED_AND_SERVING: &str = "has a quorum and is serving";
 pub(crate) const CANNOT_START: &str = "could not be started";
@@ -24,6 +24,10 @@ pub(crate) const SLOW_LEADER: &str = "on the leader delays every write";
 
 pub(crate) fn exit_code(code: impl Display) -> String {
     format!("exit code {code}")
+}
+
+pub(crate) fn leaderless(peers: usize) -> String {
+    format!("no leader, and is connected to {peers} of")
 }
 
 pub(crate) fn unlinked(nodes: impl Display) -> String {

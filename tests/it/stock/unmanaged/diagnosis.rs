@@ -290,7 +290,7 @@ async fn soak_the_listeners_of_common_installations_are_understood() -> Result<(
         })?;
         cluster.nodes[1].kill();
         wait::until_blocking(READY, "the last member is cut off", || {
-            shell.says(2, &check, phrases::health::WITHOUT_PEERS)
+            shell.says(2, &check, &phrases::health::leaderless(0))
         })?;
     }
     Ok(())
