@@ -45,6 +45,7 @@ mod retention;
 mod scratch;
 mod sha256;
 mod snapshot;
+mod snapshot_use;
 mod storage_version;
 mod store;
 mod upload;
@@ -86,6 +87,7 @@ pub use snapshot::{
     SavedDir, SnapshotFacts, contradicts, copy_as_snapshot, inspect_dir, read_saved_file,
     read_snapshot, seal_database, write_empty_snapshot,
 };
+pub use snapshot_use::SnapshotUse;
 pub use storage_version::check_storage_version;
 pub use store::{
     Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, all_stores_in, cluster_of, stores_at,

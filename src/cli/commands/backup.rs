@@ -27,7 +27,7 @@ use ops::{
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     reporter::{Output, Reporter},
-    unmanaged::export::restore_commands,
+    unmanaged::export::{RestoreFacts, restore_commands},
 };
 use tonic::{Code, Status};
 use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
@@ -313,7 +313,15 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         if let Some((earlier, keys)) = earlier_with_more_keys(&backups.catalog, point.manifest) {
             ui.error(&format!("warning: a backup of an earlier epoch has more keys ({keys}). If the cluster has lost data, export that one with `--id {earlier}`"));
         }
-        ui.line(&restore_commands(cluster, &out.to_string(), base::unix_ms(now)).join("\n"));
+        let backup::SnapshotUse { is_kubernetes, alarms } =
+            backup::SnapshotUse::read(&*environment.disk, &export.out)?;
+        let facts = RestoreFacts {
+            version: &cluster.version,
+            voters: &cluster.voters,
+            is_kubernetes,
+            alarms: &alarms,
+        };
+        ui.line(&restore_commands(facts, &out.to_string(), base::unix_ms(now)).join("\n"));
     } else if revision == id.revision {
         ui.line(&format!("exported backup {id} to {out}"));
     } else {

@@ -1,46 +1,101 @@
-//! The commands with which etcd's own tools restore an exported backup. Pure.
+//! The commands that turn a snapshot file into the data directories of an unmanaged cluster. Pure.
 
 use agent::layout::printable;
-use backup::UnmanagedCluster;
-use base::{
-    shell::word,
-    versions::{Capability, Release, Version},
-};
+use base::{shell::word, versions::Release};
 
-const BUMP: &str = " --bump-revision=1000000000 --mark-compacted";
-const BUMP_SINCE: Version = Version { release: Release::V3_5, patch: 10 };
+/// The amount by which the commands raise the revision, so that clients drop their caches.
+pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
+
+/// The facts about a snapshot that its restore depends on. [`backup::SnapshotUse`] reads the last
+/// two from the file.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoreFacts<'a> {
+    /// The version of etcd that will serve the data, such as `3.5` or `3.5.21`.
+    pub version: &'a str,
+    /// Each voter's name and peer URLs. Without any URL, the commands create one member.
+    pub voters: &'a [(String, Vec<String>)],
+    pub is_kubernetes: bool,
+    /// etcd's names of the active alarms, such as `NOSPACE`.
+    pub alarms: &'a [String],
+}
 
 /// One command per voter, with instructions as shell comments. `now_ms` makes the cluster ID new,
-/// so that a forgotten member cannot join. The revision bump makes clients drop their caches.
-pub fn restore_commands(cluster: &UnmanagedCluster, file: &str, now_ms: u64) -> Vec<String> {
-    let has_etcdutl = Release::parse(&cluster.version).is_none_or(|it| it.can(Capability::Etcdutl));
-    let tool = if has_etcdutl { "etcdutl" } else { "etcdctl" };
-    let can_bump = Version::parse(&cluster.version).is_none_or(|it| it >= BUMP_SINCE);
-    let bump = if can_bump { BUMP } else { "" };
+/// so that a forgotten member cannot join.
+pub fn restore_commands(facts: RestoreFacts<'_>, file: &str, now_ms: u64) -> Vec<String> {
+    let (file, version) = (word(file), facts.version);
+    let release = Release::parse(version).filter(|it| Release::KNOWN.contains(it));
+    let (command, title) = match release {
+        Some(release) => (
+            format!("etcd-node restore {file} --for-etcd={release} --clear-alarms"),
+            format!("# These commands create data directories for etcd {release}."),
+        ),
+        None => (
+            format!("etcdutl snapshot restore {file}"),
+            format!("# This build does not know etcd {version}. Use the etcdutl of that release."),
+        ),
+    };
     // A backup through a grpc-proxy has no peer URLs.
-    let is_known = cluster.voters.iter().any(|(_, urls)| !urls.is_empty());
+    let is_known = facts.voters.iter().any(|(_, urls)| !urls.is_empty());
     let single = [("default".to_owned(), vec!["http://localhost:2380".to_owned()])];
-    let voters = if is_known { cluster.voters.as_slice() } else { &single };
+    let voters = if is_known { facts.voters } else { &single };
     let peers =
         voters.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
-    let (file, peers) = (word(file), word(&Vec::from_iter(peers).join(",")));
-    let mut lines = vec![
-        format!("# To restore the whole cluster, use the {tool} of etcd {}.", cluster.version),
+    let peers = word(&Vec::from_iter(peers).join(","));
+    let mut lines = vec![title];
+    if facts.is_kubernetes {
+        lines.extend([
+            "# Kubernetes also needs its old certificates and encryption configuration (docs/guides/backup/recipes.md). Stop every API server first.".to_owned(),
+            format!("# For the etcd inside k3s or RKE2, run this instead, with the old token: k3s server --cluster-reset --cluster-reset-restore-path={file}"),
+        ]);
+    }
+    lines.push(if is_known {
+        "# If an address has changed, replace its peer URL everywhere below. etcd keeps these URLs, whatever its flags are.".to_owned()
+    } else {
+        "# The member list is unknown, so this command creates ONE member. For more, set each one's name and peer URL, and list them all in --initial-cluster.".to_owned()
+    });
+    lines.push(
         "# Stop ALL members. On each one's host, copy the file and run the command with its name:"
             .to_owned(),
-    ];
-    if !is_known {
-        lines.push("# The backup lacks the member list, so this command creates ONE member. For more, set each one's name and peer URL, and list them all in --initial-cluster.".to_owned());
-    }
+    );
     lines.extend(voters.iter().map(|(name, urls)| format!(
-        "{tool} snapshot restore {file} --name={} --data-dir={} --initial-advertise-peer-urls={} --initial-cluster={peers} --initial-cluster-token=restored-{now_ms}{bump}",
+        "{command} --name={} --data-dir={} --initial-advertise-peer-urls={} --initial-cluster={peers} --initial-cluster-token=restored-{now_ms} --bump-revision={REVISION_BUMP} --mark-compacted",
         word(name),
         word(&format!("{}.restored", name.replace('/', "_"))),
         word(&urls.join(",")),
     )));
-    if !can_bump {
-        lines.push(format!("# Add{BUMP} if your {tool} has them. Otherwise the revision goes back: restart every client."));
-    }
     lines.push("# Move each data directory aside, put the new one in its place with the same owner, and start etcd.".to_owned());
+    lines.extend(facts.alarms.iter().map(|alarm| alarm_comment(alarm, release.is_some())));
     lines.iter().map(|line| printable(line)).collect()
+}
+
+fn alarm_comment(alarm: &str, is_cleared: bool) -> String {
+    let effect =
+        if is_cleared { "The commands clear it" } else { "Clear it with `etcdctl alarm disarm`" };
+    let advice = match alarm {
+        "NOSPACE" => {
+            "It returns unless you raise --quota-backend-bytes, or run `etcdctl compaction` and `etcdctl defrag`"
+        }
+        _ => "Check the restored keys",
+    };
+    format!("# The snapshot has a {alarm} alarm. {effect}. {advice}.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_release_needs_etcdutl() {
+        for (version, start) in [
+            ("3.4.23", "etcd-node restore e.db --for-etcd=3.4 "),
+            ("3.8.0-alpha.0", "etcdutl snapshot restore e.db "),
+        ] {
+            let alarms = &["NOSPACE".to_owned()];
+            let facts = RestoreFacts { version, voters: &[], is_kubernetes: true, alarms };
+            let (comments, commands): (Vec<_>, Vec<_>) =
+                restore_commands(facts, "e.db", 1).into_iter().partition(|it| it.starts_with('#'));
+            assert!(commands.len() == 1 && commands[0].starts_with(start), "{commands:?}");
+            assert!(comments.concat().contains("NOSPACE"));
+        }
+    }
 }
