@@ -28,6 +28,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("port", &["base", "tls", "wire"]),
     ("peer", &["base", "disk", "tls", "wire", "bolt", "port"]),
     ("datadir", &["base", "disk", "wire", "wal", "backend", "bolt", "state", "lineage", "records"]),
+    // Only `ops` may import it, so that no agent runs a rescue (R7).
+    ("rescue", &["base", "disk", "wire", "wal", "backend", "bolt", "state", "datadir"]),
     (
         "node",
         &[
@@ -110,6 +112,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "host",
             "agent",
             "pki",
+            "rescue",
         ],
     ),
     (
@@ -276,6 +279,7 @@ const WITHOUT_CIRCLES: &[&str] = &[
     "port",
     "peer",
     "datadir",
+    "rescue",
     "node",
     "ctl",
     "spec",

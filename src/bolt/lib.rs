@@ -11,6 +11,7 @@ mod packed;
 mod reader;
 #[cfg(test)]
 mod tests;
+pub mod tolerant;
 pub mod v2_bucket;
 mod writer;
 

@@ -265,7 +265,7 @@ fn newest_meta(file: &dyn DiskFile) -> std::io::Result<Option<Meta>> {
     Ok(first.into_iter().chain(second).max_by_key(|meta| meta.transaction))
 }
 
-fn read_meta(file: &dyn DiskFile, offset: usize) -> std::io::Result<Option<Meta>> {
+pub(crate) fn read_meta(file: &dyn DiskFile, offset: usize) -> std::io::Result<Option<Meta>> {
     let mut bytes = [0; META_BYTES];
     let start = u64::try_from(offset + HEADER_BYTES).map_err(std::io::Error::other)?;
     if file.read_at(&mut bytes, start)? < bytes.len() {

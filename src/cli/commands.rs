@@ -37,6 +37,7 @@ pub(crate) mod probe;
 mod readdress;
 mod recover;
 mod report;
+mod rescue;
 mod restart;
 mod restore;
 mod resume;
@@ -241,6 +242,12 @@ pub(crate) enum Command {
     /// With --prefix, only those keys are written back and the cluster keeps running. See
     /// docs/handbook/restore.md#undo-a-deletion.
     Restore(Box<restore::Restore>),
+    /// Save the data of an etcd that no longer starts and has no backup
+    ///
+    /// Explains the damage, and writes a tested snapshot from what is left of the database and the
+    /// log. Needs no spec or agent, and never changes a source. Exits with status 11 if the result
+    /// is partial, and 12 if nothing is usable. See docs/handbook/rescue.md.
+    Rescue(rescue::Rescue),
     /// Defragment the members to reclaim disk space
     ///
     /// Handles one member at a time, the leader last. If the space quota was exhausted, then clears
@@ -276,6 +283,7 @@ pub(crate) async fn dispatch(
         Command::Adopt(it) => adopt::run(&it, environment, ui).await,
         Command::Migrate(it) => Box::pin(migrate::run(it, environment, ui)).await,
         Command::MigrateV2(it) => Box::pin(migrate_v2::run(it, environment, ui)).await,
+        Command::Rescue(it) => Box::pin(rescue::run(it, environment, ui)).await,
         Command::Plan(it) => plan::run(&it, environment, ui).await,
         Command::Check(it) => check::run(&it, environment, ui),
         Command::Explain(it) => explain::run(&it, &environment.manual, ui),

@@ -64,7 +64,7 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
         return failure.code;
     }
     connect::on_removed_host(|note| Ui::new().error(note));
-    if !matches!(parsed.command, Command::Agent(_) | Command::Pki(_))
+    if !matches!(parsed.command, Command::Agent(_) | Command::Pki(_) | Command::Rescue(_))
         && !endpoints::is_selected(&matches)
     {
         pki::operator::refresh(environment, &mut ui);

@@ -219,7 +219,14 @@ pub(crate) async fn status(source: &Path, environment: &Environment) -> Result<S
 
 fn summarize(path: &Path) -> Result<Summary, Failure> {
     let _lock = lock(path)?;
-    let damaged = |error: bolt::BoltError| Failure::failed(ErrorChain(&error).to_string());
+    let damaged = |error: bolt::BoltError| {
+        Failure::failed(match error {
+            bolt::BoltError::Damaged { .. } => {
+                format!("{error}. {}", bolt::tolerant::RESCUE_ADVICE)
+            }
+            _ => ErrorChain(&error).to_string(),
+        })
+    };
     let reader = bolt::Reader::open(&RealDisk, path).map_err(damaged)?;
     let mut summary = Summary { bytes: reader.bytes(), ..Summary::default() };
     let bar = console::progress("{spinner} {bytes} read", 0);

@@ -96,7 +96,11 @@ pub fn measure(view: &View) -> Result<Layout, BoltError> {
 
 /// Like [`measure`], for the store of a stopped member.
 pub(crate) fn measure_stopped(store: &Inspection) -> Result<Layout, BoltError> {
-    let mut writer = Writer::measure();
+    write_stopped(store, Writer::measure())
+}
+
+/// Copies the store of a stopped member to `writer`, and finishes it.
+pub fn write_stopped(store: &Inspection, mut writer: Writer) -> Result<Layout, BoltError> {
     fill_from(&mut writer, |bucket, visit| store.scan(bucket, visit).map_err(io::Error::other))?;
     writer.finish()
 }

@@ -51,7 +51,10 @@ pub enum ImageError {
     /// since it was chosen.
     #[error("the log ends at {}/{}, not at {}/{}", found.term, found.index, desired.term, desired.index)]
     OtherEnd { found: EntryId, desired: EntryId },
-    /// The directory is incomplete or inconsistent, or the requested revision is unreachable.
+    /// The directory is incomplete or inconsistent.
+    #[error("{0}")]
+    Damaged(String),
+    /// This build cannot use the directory, or the requested revision is unreachable.
     #[error("{0}")]
     Unfit(String),
     #[error("read the log")]
@@ -69,6 +72,23 @@ pub enum ImageError {
         #[source]
         source: io::Error,
     },
+}
+
+impl ImageError {
+    /// Whether the member's files are at fault.
+    #[must_use]
+    pub const fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged(_)
+                | Self::State(StateError::Damaged(_))
+                | Self::Log(
+                    WalError::Corrupt { .. }
+                        | WalError::MarkNotFound { .. }
+                        | WalError::Missing { .. }
+                )
+        )
+    }
 }
 
 impl From<BackendError> for ImageError {
@@ -177,7 +197,7 @@ impl StoppedMember {
         }
         let log = StoppedLog::read(disk, layout)?;
         if let Some(text) = log.missing_entries(0) {
-            return Err(ImageError::Unfit(text)); // R17
+            return Err(ImageError::Damaged(text)); // R17
         }
         Ok(Self { layout: layout.clone(), _locks: locks, log })
     }
@@ -268,13 +288,13 @@ impl StoppedMember {
                 "the store {} is damaged ({damage}), and the log begins after entry {begins}. Use another member's data directory or a backup",
                 store.display()
             );
-            return Err(ImageError::Unfit(text));
+            return Err(ImageError::Damaged(text));
         } else if begins > 0 {
             let text = format!(
                 "the store {} lacks entries before {begins}, where the log begins",
                 store.display()
             );
-            return Err(ImageError::Unfit(text));
+            return Err(ImageError::Damaged(text));
         }
         Ok(Backend::open(Arc::clone(disk), copy, options)?)
     }
@@ -327,7 +347,7 @@ impl StoppedMember {
         let mut auth = ReplayedAuth::new(&machine);
         let consistent = machine.consistent_index().get();
         if let Some(text) = self.log.missing_entries(consistent) {
-            return Err(ImageError::Unfit(text)); // R17
+            return Err(ImageError::Damaged(text)); // R17
         }
         let StoppedLog { snapshot, replay, .. } = &self.log;
         if let Some(v2) = snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref()) {
@@ -406,7 +426,7 @@ fn apply(
 
 /// Appends the SHA-256 of the content, as `etcdctl snapshot save` does, and syncs the file. Returns
 /// the hash and length of the complete file.
-fn seal(disk: &dyn Disk, path: &Path) -> Result<(String, u64), ImageError> {
+pub fn seal(disk: &dyn Disk, path: &Path) -> Result<(String, u64), ImageError> {
     let file = disk.open(path, Open::Write).map_err(disk_error("open", path))?;
     let mut hash = digest::Context::new(&digest::SHA256);
     let mut chunk = vec![0; CHUNK_BYTES];

@@ -27,4 +27,5 @@ pub use self::{
         received_index, replace_failed,
     },
     layout::{GUARD, Layout, UNFINISHED},
+    replayed_auth::ReplayedAuth,
 };

@@ -12,7 +12,7 @@ use wire::raftpb::Entry;
 
 /// Tracks how far repeated changes have raised the auth revision.
 #[derive(Debug, Default)]
-pub(crate) struct ReplayedAuth {
+pub struct ReplayedAuth {
     /// The database's auth revision. Zero if its consistent index is exact.
     stored: u64,
     drift: u64,
@@ -20,7 +20,7 @@ pub(crate) struct ReplayedAuth {
 
 impl ReplayedAuth {
     /// Must be called before any entry is applied.
-    pub(crate) fn new(machine: &Machine) -> Self {
+    pub fn new(machine: &Machine) -> Self {
         // The versions that record the term also record every applied index.
         let is_exact = machine.consistent_term().get() > 0;
         Self { stored: if is_exact { 0 } else { machine.auth.revision() }, drift: 0 }
@@ -28,7 +28,7 @@ impl ReplayedAuth {
 
     /// Returns the change that undoes the drift in the store. A member that stays in its cluster
     /// needs the auth revision that the other members have.
-    pub(crate) fn correction(&self, machine: &Machine) -> WriteBatch {
+    pub fn correction(&self, machine: &Machine) -> WriteBatch {
         let mut batch = WriteBatch::default();
         if self.drift > 0 {
             let revision = machine.auth.revision().saturating_sub(self.drift);
@@ -38,7 +38,7 @@ impl ReplayedAuth {
     }
 
     /// Applies a normal entry.
-    pub(crate) fn apply(&mut self, machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
+    pub fn apply(&mut self, machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
         let payload = entry.data.clone().filter(|_| self.stored > 0).unwrap_or_default();
         let envelope = Envelope::decode(payload.clone()).ok();
         let Some(envelope) = envelope.filter(|it| !payload.is_empty() && it.v2.is_empty()) else {

@@ -82,7 +82,8 @@ pub(crate) fn replay(log: &StoppedLog, until: u64) -> Result<V2Keys, StateError>
     state::v2_keys(&machine.v2_snapshot()?, until)
 }
 
-fn apply(machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
+/// Applies an entry of any type, and skips the attributes of unknown members.
+pub fn apply(machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
     match entry.r#type() {
         EntryType::EntryNormal => match machine.apply(entry, &|_| false) {
             // `etcdctl backup` removes membership changes from the log.

@@ -90,6 +90,15 @@ pub enum RestoreError {
     },
 }
 
+impl RestoreError {
+    const fn is_damage(&self) -> bool {
+        match self {
+            Self::Member(error) => error.is_damage(),
+            error => matches!(error, Self::State(StateError::Damaged(_))),
+        }
+    }
+}
+
 fn disk_error(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> RestoreError {
     move |source| RestoreError::Disk { what, path: path.to_owned(), source }
 }

@@ -25,5 +25,6 @@ mod private_dir;
 pub mod provision;
 pub mod rebuild;
 pub mod reporter;
+pub mod rescue;
 pub mod restore;
 pub mod unmanaged;

@@ -17,10 +17,12 @@ pub const TAKEN: u8 = 7;
 pub const UNREADABLE: u8 = 8;
 pub const NO_QUORUM: u8 = 9;
 pub const CHANGES: u8 = 10;
+pub const PARTLY_RESCUED: u8 = 11;
+pub const NOTHING_RESCUED: u8 = 12;
 
 /// Every exit status with its meaning.
 #[must_use]
-pub fn exit_codes() -> [(u8, &'static str); 11] {
+pub fn exit_codes() -> [(u8, &'static str); 13] {
     [
         (OK, "success, or nothing to do"),
         (FAILED, "failure or timeout; the last lines of output give the cause"),
@@ -37,6 +39,8 @@ pub fn exit_codes() -> [(u8, &'static str); 11] {
         (UNREADABLE, "the agent cannot read or write its state, and takes no action"),
         (NO_QUORUM, "the agents have no quorum, so nothing can be changed; nodes keep running"),
         (CHANGES, "the plan has changes"),
+        (PARTLY_RESCUED, "the rescue is partial"),
+        (NOTHING_RESCUED, "the rescue found nothing usable"),
     ]
 }
 
@@ -46,6 +50,8 @@ pub enum Outcome {
     Done,
     /// `plan --exit-code` found changes.
     Changes,
+    PartlyRescued,
+    NothingRescued,
     /// The result that the agent reported.
     Verdict(progress::Outcome),
 }
@@ -55,6 +61,8 @@ impl Outcome {
         match self {
             Self::Done | Self::Verdict(progress::Outcome::Converged) => OK,
             Self::Changes => CHANGES,
+            Self::PartlyRescued => PARTLY_RESCUED,
+            Self::NothingRescued => NOTHING_RESCUED,
             Self::Verdict(progress::Outcome::Failed) => FAILED,
             Self::Verdict(progress::Outcome::BadSpec) => BAD_SPEC,
             Self::Verdict(progress::Outcome::Refused) => REFUSED,

@@ -18,6 +18,7 @@ use parking_lot::RwLock;
 use wire::authpb;
 
 pub use self::password::{Password, hash as hash_password};
+pub use self::permit::needs_admin;
 use self::ranges::KeyRanges;
 pub(crate) use self::{password::PlainText, rows::write_enabled};
 use crate::error::{ApiError, StateError};

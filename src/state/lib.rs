@@ -24,7 +24,7 @@ mod v2;
 pub mod validate;
 
 pub use alarm::Alarms;
-pub use auth::{Auth, AuthEvent, Identity, Password, Readable, hash_password};
+pub use auth::{Auth, AuthEvent, Identity, Password, Readable, hash_password, needs_admin};
 pub use entry::{Envelope, v3_op};
 pub use error::{ApiError, StateError};
 pub use gojson::to_string as to_go_json;

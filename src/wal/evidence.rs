@@ -28,7 +28,7 @@ pub(crate) fn length_is_plausible(body: &[u8], body_at: u64, record_len: u64) ->
 }
 
 /// Computes a record's total length from its payload length.
-fn inner_length(record: &[u8]) -> Option<u64> {
+pub(crate) fn inner_length(record: &[u8]) -> Option<u64> {
     let rest = record.strip_prefix(&[0x08])?;
     let (_, rest) = varint(rest)?;
     let (_, rest) = varint(rest.strip_prefix(&[0x10])?)?;

@@ -28,6 +28,7 @@ mod spare;
 mod tail;
 #[cfg(test)]
 mod tests;
+pub mod tolerant;
 mod writer;
 
 pub use config::WalConfig;

@@ -6,6 +6,7 @@ pub(crate) mod cgroup;
 pub(crate) mod child;
 pub(crate) mod cluster;
 pub(crate) mod ctl;
+pub(crate) mod damage;
 pub(crate) mod documents;
 pub(crate) mod flip;
 pub(crate) mod grow;

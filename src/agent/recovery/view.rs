@@ -365,7 +365,8 @@ impl View {
                 if lineage::lacks_only_a_log(evidence) {
                     let backup = "restore a backup with `etcd-manager restore`, or pass `--from-snapshot \
                          FILE`";
-                    self.unblocked_by.push(backup.to_owned());
+                    let rescue = "without a backup, make that file from the damaged data with `etcd-manager rescue DATA-DIR...` (docs/handbook/rescue.md)";
+                    self.unblocked_by.extend([backup, rescue].map(str::to_owned));
                 }
             }
         }

@@ -405,11 +405,11 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Remedy {
     }
     match (has_no_data, loss.recovery) {
         (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Remedy::manual(
-            "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
-             snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
+            "the data is gone or damaged, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
+             snapshot, run `etcd-manager restore --from-snapshot FILE`. If damaged files remain, `etcd-manager rescue DATA-DIR...` makes a snapshot from them (docs/handbook/rescue.md). To start empty, run `etcd-manager destroy`, then `apply`",
         ),
         (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Remedy::run(
-            "no voter has intact data, and no backup is verified. Choose one for `etcd-manager restore --id ID`",
+            "no voter has intact data, and no backup is verified. If none restores, see `etcd-manager rescue --help`. Choose one for `etcd-manager restore --id ID`",
             AdvisedCommand::ListBackups,
         ),
         (true, _) => Remedy::run(

@@ -20,7 +20,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
         "Observe",
         &["status", "top", "dashboard", "clients", "events", "logs", "doctor", "support-bundle"],
     ),
-    ("Protect", &["backup", "restore", "recover", "readdress", "report", "control", "archives"]),
+    (
+        "Protect",
+        &["backup", "restore", "recover", "rescue", "readdress", "report", "control", "archives"],
+    ),
     ("Other", &["ctl", "endpoints", "env", "flags", "explain", "agent", "version", "help"]),
 ];
 

@@ -33,7 +33,7 @@ pub enum ConvertError {
         path.display()
     )]
     Guarded { path: PathBuf },
-    #[error("{0}. Replace the member, or restore the cluster from a backup")]
+    #[error("{0}. Replace the member, or restore the cluster from a backup. {advice}", advice = bolt::tolerant::RESCUE_ADVICE)]
     Damaged(String),
     #[error(
         "the store {} is unusable: {fault}. Start etcd-node, which rebuilds it from the log or another member, then stop it and export again",

@@ -2,7 +2,6 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use base::ErrorChain;
 use disk::{Disk, RealDisk};
 use lineage::EntryId;
 
@@ -11,7 +10,7 @@ use crate::{
     Layout,
     inspect::{
         InspectError,
-        command::{Outcome, split_flag},
+        command::{Outcome, explained, split_flag},
     },
 };
 
@@ -70,7 +69,7 @@ pub fn run(arguments: &[String]) -> Outcome {
                 ImageError::OtherEnd { .. } => 4,
                 _ => 1,
             };
-            Outcome::failed(ErrorChain(&error).to_string(), exit)
+            Outcome::failed(explained(&error, error.is_damage()), exit)
         }
     }
 }

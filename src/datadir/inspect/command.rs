@@ -3,6 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use base::ErrorChain;
+use bolt::tolerant::RESCUE_ADVICE;
 use disk::{Disk, RealDisk};
 
 use super::{DataDirVerdict, InspectError, hash, inspect, table};
@@ -53,6 +54,12 @@ pub fn split_flag(argument: &str) -> Result<(&str, Option<&str>), String> {
     let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
     let flag = flag.ok_or_else(|| format!("unexpected argument {argument:?}"))?;
     Ok(flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value))))
+}
+
+/// An error with its causes, and with the last resort if files are damaged.
+pub fn explained(error: &(impl std::error::Error + 'static), is_damage: bool) -> String {
+    let text = ErrorChain(error).to_string();
+    if is_damage { format!("{text}. {RESCUE_ADVICE}") } else { text }
 }
 
 /// Runs the command with the arguments that follow `inspect`.
@@ -107,7 +114,8 @@ pub fn run(arguments: &[String]) -> Outcome {
                 table(&report)
             };
             let exit = if report.verdict == DataDirVerdict::Damaged { 4 } else { 0 };
-            Outcome { out, err: String::new(), exit }
+            let err = if exit == 0 || json { "" } else { RESCUE_ADVICE };
+            Outcome { out, err: err.to_owned(), exit }
         }
         Err(error @ InspectError::InUse { .. }) => {
             Outcome::failed(format!("{}; stop the node first", ErrorChain(&error)), 3)

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use base::{ErrorChain, versions::NodeVersion};
+use base::versions::NodeVersion;
 use datadir::{Layout, inspect::command::Outcome};
 use disk::{Disk, RealDisk};
 
@@ -257,8 +257,8 @@ impl Arguments {
             },
         };
         let restored = restore(&disk, &source, &config, options, self.import_cache.as_deref());
-        let Restored { notes, member, cluster, revision } =
-            restored.map_err(|error| ErrorChain(&error).to_string())?;
+        let Restored { notes, member, cluster, revision } = restored
+            .map_err(|error| datadir::inspect::command::explained(&error, error.is_damage()))?;
         let summary = format!(
             "restored {} into {}: member {member} of cluster {cluster}, revision {revision}\n",
             path.display(),

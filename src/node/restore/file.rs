@@ -6,6 +6,7 @@ use std::{panic::resume_unwind, path::Path, sync::Arc, thread, time::Duration};
 use aws_lc_rs::digest;
 use backend::Options;
 use base::{ErrorChain, limits::scan_time};
+use bolt::tolerant::RESCUE_ADVICE;
 use datadir::{
     GUARD,
     import_cache::{self, Lookup, SnapshotHash},
@@ -135,7 +136,7 @@ fn verify(disk: &dyn Disk, path: &Path, trailer: Trailer) -> Result<(), RestoreE
         return Ok(());
     }
     Err(RestoreError::Backup(format!(
-        "expected sha256 {}, got {}: the file is corrupt",
+        "expected sha256 {}, got {}: the file is corrupt. {RESCUE_ADVICE}",
         base::hex(&written),
         base::hex(found.as_ref())
     )))
@@ -152,6 +153,6 @@ fn is_database(disk: &dyn Disk, path: &Path) -> Result<(), RestoreError> {
             path.display()
         )
     } else {
-        ErrorChain(&error).to_string()
+        format!("{}. {RESCUE_ADVICE}", ErrorChain(&error))
     }))
 }

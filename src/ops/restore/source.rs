@@ -13,6 +13,7 @@ use backup::{
 };
 use base::v2::V2Keys;
 use disk::{Disk, Open};
+use rescue::RESCUE_ADVICE;
 use spec::{Binary, ClusterSpec, DataPaths};
 use supervise::child;
 
@@ -48,7 +49,11 @@ impl RestoreSource<'_> {
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let disk = &*environment.disk;
-        let to_failure = |error| Failure::new(USAGE, format!("{}: {error}", path.display()));
+        let to_failure = |error: io::Error| {
+            let is_damage = error.kind() == io::ErrorKind::InvalidData;
+            let advice = if is_damage { format!("\n{RESCUE_ADVICE}") } else { String::new() };
+            Failure::new(USAGE, format!("{}: {error}{advice}", path.display()))
+        };
         let path = fs::canonicalize(path).map_err(to_failure)?;
         if path.is_dir() {
             let saved = inspect_dir(disk, &path).map_err(to_failure)?;
@@ -170,7 +175,7 @@ impl RestoreSource<'_> {
             return Ok(());
         }
         Err(Failure::failed(format!(
-            "cannot restore from {}: its WAL is corrupt. Run `etcd-node inspect` for details, and restore from another member or a backup",
+            "cannot restore from {}: its WAL is corrupt. Run `etcd-node inspect` for details, and restore from another member or a backup. {RESCUE_ADVICE}",
             dir.display()
         )))
     }
@@ -250,7 +255,7 @@ fn outside_wal(
     let found = candidates.into_iter().find(|path| has_wal(disk, path).unwrap_or(false));
     found.map(Some).ok_or_else(|| {
         let text = format!(
-            "{}: cannot find this member's WAL. If it is in another directory, run `etcd-node image --data-dir DIR --wal-dir WAL-DIR --out FILE`, and restore from FILE",
+            "{}: cannot find this member's WAL. If it is in another directory, run `etcd-node image --data-dir DIR --wal-dir WAL-DIR --out FILE`, and restore from FILE. {RESCUE_ADVICE}",
             dir.display()
         );
         Failure::new(USAGE, text)

@@ -136,7 +136,9 @@ impl Auth {
     }
 }
 
-fn needs_admin(request: &InternalRaftRequest) -> bool {
+/// Whether a request changes users, roles or the state of authentication.
+#[must_use]
+pub fn needs_admin(request: &InternalRaftRequest) -> bool {
     request.auth_enable.is_some()
         || request.auth_disable.is_some()
         || request.auth_user_add.is_some()

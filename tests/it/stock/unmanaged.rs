@@ -1,6 +1,7 @@
 //! Diagnosis, backups and undo by `--endpoints`, against stock etcd without agents.
 
 mod diagnosis;
+mod rescue;
 
 use std::{collections::BTreeMap, fs, os::unix::process::CommandExt as _, process::Command};
 

@@ -176,7 +176,7 @@ async fn a_log_that_ends_elsewhere_or_is_shorter_than_what_was_committed_is_refu
     }
     assert!(!disk.exists(Path::new(OUT)).unwrap());
     let short = member(&[put(2, "a", 0)], 5).await;
-    assert!(matches!(make(&short, 3, 2), Err(ImageError::Unfit(_))), "R17");
+    assert!(matches!(make(&short, 3, 2), Err(ImageError::Damaged(_))), "R17");
 }
 
 #[tokio::test]

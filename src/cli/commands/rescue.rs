@@ -1,0 +1,61 @@
+//! `rescue`: builds a snapshot from damaged data directories.
+
+use std::{io, path::PathBuf};
+
+use clap::Args;
+use ops::{
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED},
+    reporter::{Output, Reporter, polling},
+    rescue::{self, RescueRequest, Verdict},
+};
+
+use crate::{options::output_format, ui::Ui};
+
+#[derive(Debug, Args)]
+pub(crate) struct Rescue {
+    /// Data directories, WAL directories, db files or older snapshots of one cluster
+    #[arg(value_name = "SOURCE", required = true)]
+    sources: Vec<PathBuf>,
+    /// Write the snapshot to this new file. Without it, only the report is printed
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Write the snapshot even if users, roles or the state of authentication are lost or outdated
+    #[arg(long)]
+    allow_weaker_auth: bool,
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+}
+
+pub(crate) async fn run(
+    arguments: Rescue,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let Rescue { sources, to, allow_weaker_auth, output } = arguments;
+    let request = RescueRequest { sources, to, allow_weaker_auth };
+    let work = rescue::run(&request, environment);
+    let rescued = if output == Output::Json {
+        let rescued = work.await?;
+        ui.line(&serde_json::to_string_pretty(&rescued).map_err(io::Error::from)?);
+        rescued
+    } else {
+        ui.start_progress(output);
+        ui.step("Examining the sources".to_owned());
+        let rescued = polling(&environment.meter, |it| ui.update(&|| it.to_owned()), work).await;
+        ui.clear();
+        let rescued = rescued?;
+        rescue::text::report(&rescued, &request).iter().for_each(|it| ui.line(it));
+        rescued
+    };
+    match rescued.report.verdict {
+        Verdict::Failed => Ok(Outcome::NothingRescued),
+        _ if request.to.is_some() && rescued.file.is_none() => Err(Failure::new(
+            REFUSED,
+            "the rescued data may grant more access than the cluster did. Pass --allow-weaker-auth to accept that",
+        )),
+        Verdict::Partial => Ok(Outcome::PartlyRescued),
+        Verdict::Complete => Ok(Outcome::Done),
+    }
+}

@@ -1,0 +1,261 @@
+//! Reads all sources once, and combines what they show.
+
+use std::{
+    cell::Cell,
+    cmp::Reverse,
+    path::{Path, PathBuf},
+};
+
+use backend::Bucket;
+use datadir::stock::{NEWEST_KNOWN, STORAGE_VERSION, major_minor};
+use disk::Open;
+
+use crate::{
+    anchors::{Anchors, Position, Puts},
+    buckets::TERM,
+    database::{self, Condition, Tree},
+    effects::Effect,
+    error::RescueError,
+    history::{self, File, Files},
+    log::{Log, MemberLog, effects},
+    report::{Damage, DamageKind},
+    rows::{Pool, Proof, Rev, Row},
+    sources::{self, Source},
+    workspace::Workspace,
+};
+
+pub(crate) struct Evidence<'a> {
+    pub(crate) workspace: &'a Workspace<'a>,
+    pub(crate) sources: Vec<Source>,
+    pub(crate) pool: Pool,
+    pub(crate) files: Files,
+    /// Newest first.
+    pub(crate) trees: Vec<Tree>,
+    /// The best copy of every row, in order.
+    pub(crate) rows: Vec<Row>,
+    pub(crate) log: Log,
+    pub(crate) anchors: Anchors,
+    pub(crate) damage: Vec<Damage>,
+    /// Open intervals whose rows have been compacted. Both ends ascend.
+    emptied: Vec<(Rev, Rev)>,
+}
+
+impl<'a> Evidence<'a> {
+    pub(crate) fn gather(
+        paths: &[PathBuf],
+        workspace: &'a Workspace<'a>,
+    ) -> Result<Self, RescueError> {
+        let disk = &*workspace.disk;
+        let sources = paths.iter().map(|path| sources::locate(disk, path));
+        let sources = sources.collect::<Result<Vec<_>, _>>()?;
+        let mut it = Self {
+            workspace,
+            sources: Vec::new(),
+            pool: Pool::new(disk.open(&workspace.scratch.join("rows"), Open::Create)?),
+            files: Files::new(),
+            trees: Vec::new(),
+            rows: Vec::new(),
+            log: Log::default(),
+            anchors: Anchors::default(),
+            damage: Vec::new(),
+            emptied: Vec::new(),
+        };
+        let mut logs = Vec::new();
+        for source in &sources {
+            let read = |dir: &PathBuf| it.log.read_member(dir, &it.pool, workspace, &mut it.damage);
+            let log = source.wal.as_ref().map(read).transpose()?;
+            for (position, path) in source.databases.iter().enumerate() {
+                let known = it.trees.len();
+                it.add_database(path, log.as_ref())?;
+                if let (0, Some(log), Some(tree)) = (position, &log, it.trees.get(known)) {
+                    it.damage.extend(mismatch(path, tree, log));
+                }
+            }
+            logs.extend(log);
+        }
+        if sources.iter().any(|it| it.databases.is_empty()) {
+            // The member had a `--wal-dir`, which is among the sources.
+            it.damage.retain(|it| it.kind != DamageKind::LogMissing);
+        }
+        require_one_cluster(&logs)?;
+        it.sources = sources;
+        it.log.merge(logs)?;
+        it.merge_rows()?;
+        it.place_trees();
+        Ok(it)
+    }
+
+    fn add_database(&mut self, path: &Path, log: Option<&MemberLog>) -> Result<(), RescueError> {
+        let (workspace, number) = (self.workspace, self.pool.files.len());
+        let copy = workspace.scratch.join(format!("source-{number}.db"));
+        let Some(opened) = sources::open(path, &copy, workspace, &mut self.damage)? else {
+            return Ok(());
+        };
+        let total = opened.file.len()?;
+        self.pool.files.push(opened.file);
+        let progress = |done| (workspace.progress)("reading a database", done, total);
+        let mut found = database::examine(&self.pool, number, opened.is_checksummed, &progress)?;
+        if self.damage.contains(&DamageKind::Checksum.at(path)) {
+            // Something has changed, and it can be any byte.
+            found.condition = found.condition.max(Condition::Holed);
+            found.rows.iter_mut().for_each(|it| it.proof = it.proof.min(Proof::Spanning));
+        }
+        let tables = found.trees.first().map(|it| &it.buckets.tables);
+        let version = tables.and_then(|it| major_minor(it[Bucket::Meta].get(STORAGE_VERSION)?));
+        if let Some(version) = version.filter(|it| *it > NEWEST_KNOWN) {
+            return Err(RescueError::TooNew { path: path.to_owned(), version });
+        }
+        let revisions = found.rows.iter().map(|it| it.rev.main);
+        let file = File {
+            path: path.to_owned(),
+            plain: opened.plain,
+            identity: log.and_then(|it| it.identity),
+            members: tables.iter().flat_map(|it| it[Bucket::Members].keys().cloned()).collect(),
+            revision: revisions.chain(found.trees.iter().map(Tree::compacted)).max().unwrap_or(0),
+            condition: Cell::new(found.condition),
+        };
+        self.files.insert(number, file);
+        self.damage.extend(found.damage.iter().map(|it| it.at(path)));
+        self.trees
+            .extend(found.trees.into_iter().map(|it| Tree { matches_log: log.is_some(), ..it }));
+        self.rows.append(&mut found.rows);
+        self.emptied.append(&mut found.neighbours);
+        Ok(())
+    }
+
+    fn merge_rows(&mut self) -> Result<(), RescueError> {
+        // Entries that a later leader replaced can survive in a log that lost its end.
+        for tree in self.trees.iter().filter(|it| it.matches_log) {
+            let (term, commit) = (tree.buckets.tables.number(TERM), self.log.commit);
+            if self.log.entries.last().is_some_and(|it| it.term < term) {
+                self.log.entries.retain(|it| it.index <= commit);
+            }
+        }
+        self.rows.sort_unstable_by_key(|it| (it.rev, it.file, it.offset));
+        history::require_one(&self.rows, &self.files)?;
+        let puts = Puts::of(&self.log);
+        let copies = self.rows.chunk_by(|a, b| a.rev == b.rev);
+        self.rows = copies.map(|it| history::best(it, &self.files, &puts)).collect();
+        self.anchors = Anchors::find(&self.rows, &puts);
+        for row in &mut self.rows {
+            let Row { file, is_reachable, .. } = *row;
+            if !self.anchors.confirm(row, &puts, &self.log, &self.pool)? && is_reachable {
+                self.files[&file].expose();
+            }
+        }
+        self.emptied.sort_unstable();
+        self.emptied.dedup_by(|next, kept| next.1 <= kept.1);
+        Ok(())
+    }
+
+    /// Finds each tree's place in the log, and sorts the trees.
+    fn place_trees(&mut self) {
+        let (log, anchors) = (&self.log, &self.anchors);
+        for tree in &mut self.trees {
+            let file = &self.files[&tree.file];
+            let revision = tree.revision.unwrap_or(file.revision);
+            let fits = |index: &u64| anchors.allow(Position { index: *index, revision });
+            if !tree.matches_log && !anchors.0.is_empty() {
+                // A restore numbers the entries anew.
+                let restored = log.restored_at.filter(|_| file.is_sound());
+                let own = (tree.revision.is_none() && anchors.bounds(tree.index).0 <= revision)
+                    .then_some(tree.index);
+                let index = own.or_else(|| [tree.index].into_iter().chain(restored).find(fits));
+                (tree.matches_log, tree.index) = (index.is_some(), index.unwrap_or(0));
+            } else if tree.revision.is_some() && !fits(&tree.index) {
+                if !tree.is_abandoned {
+                    file.expose();
+                }
+                tree.revision = tree.revision.filter(|_| file.is_sound());
+            }
+            // An interrupted commit also leaves later rows, but only a compaction frees old pages.
+            let mut later = effects(log.between(tree.index, u64::MAX));
+            let may_compact = tree.compacted() > tree.finished()
+                || !log.is_whole(tree.index, log.last().max(tree.index + 1))
+                || later.any(|it| matches!(it.1, Effect::Compact(_)));
+            if file.is_sound() && file.revision > revision && may_compact {
+                file.expose();
+            }
+        }
+        let files = &self.files;
+        self.trees.sort_by_key(|it| {
+            let file = &files[&it.file];
+            // Without anchors, it is unknown whether the files number their entries alike.
+            let revision = if anchors.0.is_empty() { file.revision } else { 0 };
+            (Reverse((revision, it.index, it.revision)), file.condition.get())
+        });
+    }
+
+    /// A tree without a file was not read, and so has no damage.
+    pub(crate) fn condition(&self, tree: &Tree) -> Condition {
+        if tree.is_abandoned {
+            return Condition::Mixed;
+        }
+        self.files.get(&tree.file).map_or(Condition::Checksummed, |it| it.condition.get())
+    }
+
+    pub(crate) fn is_sound(&self, tree: &Tree) -> bool {
+        self.condition(tree) <= Condition::Sound
+    }
+
+    /// Whether an outdated page of a small bucket is unlikely, or would be noticed. In a damaged
+    /// file, that takes a second source, or the log up to the tree's index.
+    pub(crate) fn can_check(&self, tree: &Tree, bucket: Bucket) -> bool {
+        let agrees = |it: &Tree| {
+            it.file != tree.file
+                && it.index >= tree.index
+                && it.buckets.tables[bucket] == tree.buckets.tables[bucket]
+        };
+        let logged = self.log.between(0, tree.index).len();
+        self.is_sound(tree)
+            || self.trees.iter().any(agrees)
+            || self.log.run_until(tree.index).len() == logged.max(1)
+    }
+
+    /// Whether the log has every entry between a tree and `index`.
+    pub(crate) fn leads(&self, tree: &Tree, index: u64) -> bool {
+        (tree.matches_log || index <= tree.index) && self.log.is_whole(tree.index, index)
+    }
+
+    pub(crate) fn expose(&self, file: usize) {
+        self.files.get(&file).into_iter().for_each(File::expose);
+    }
+
+    pub(crate) fn suspects(&self) -> usize {
+        self.files.values().filter(|it| !it.is_sound()).count()
+    }
+
+    /// Whether some page has no row at `rev`, but rows on both sides of it.
+    pub(crate) fn was_removed(&self, rev: Rev) -> bool {
+        let earlier = &self.emptied[..self.emptied.partition_point(|it| it.0 < rev)];
+        earlier.last().is_some_and(|it| rev < it.1)
+    }
+
+    /// The latest compaction that the log shows before the last surviving row.
+    pub(crate) fn logged_compaction(&self) -> i64 {
+        let last = self.anchors.0.last().map_or(0, |it| it.index);
+        let revisions = effects(self.log.between(0, last)).map(|(entry, effect)| match effect {
+            Effect::Compact(it) if *it <= self.anchors.bounds(entry.index).1 => *it,
+            _ => 0,
+        });
+        revisions.max().unwrap_or(0).max(0)
+    }
+}
+
+fn mismatch(database: &Path, tree: &Tree, log: &MemberLog) -> Option<Damage> {
+    let (index, end) = (tree.index, log.end().1);
+    if index < log.snapshot {
+        return Some(DamageKind::DatabaseOld { index, expected: log.snapshot }.at(database));
+    }
+    (end > 0 && end < index)
+        .then(|| DamageKind::LogShort { index: end, expected: index }.at(&log.dir))
+}
+
+fn require_one_cluster(logs: &[MemberLog]) -> Result<(), RescueError> {
+    let mut known = logs.iter().filter_map(|it| Some((it.identity?.cluster_id, it.dir.clone())));
+    let Some((id, one)) = known.next() else { return Ok(()) };
+    known.find(|it| it.0 != id).map_or(Ok(()), |(other_id, other)| {
+        let why = format!("their cluster IDs are {id:x} and {other_id:x}");
+        Err(RescueError::Unrelated { one, other, why })
+    })
+}

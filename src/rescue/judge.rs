@@ -1,0 +1,157 @@
+//! Lists what a draft leaves unproven, and gives the verdict. It reads no file.
+
+use std::collections::{BTreeMap, HashMap};
+
+use backend::Bucket;
+
+use crate::{
+    cluster::Cluster,
+    database::{Condition, Tree},
+    draft::{Draft, unaccounted},
+    evidence::Evidence,
+    ranges::END,
+    report::{Access, DamageKind, Doubt, Later, Report, Uncertainty, Verdict},
+    rows::{KeyId, Origin, Proof, Row},
+};
+
+pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
+    let (evidence, log, end) = (draft.evidence, &draft.evidence.log, draft.end);
+    let lost_revisions: Vec<_> = draft.lost.without([(end.revision + 1, END)]).iter().collect();
+    let mut uncertain = draft.uncertain.clone();
+    if lost_revisions.is_empty() && !has_unbroken_versions(draft) {
+        draft.trees.iter().for_each(|it| evidence.expose(it.file));
+        uncertain.insert(Uncertainty::OldPages);
+    }
+    let live = draft.live(END);
+    let doubts = doubts(draft, &live, lost_revisions.last().map_or(0, |it| it.1));
+    let mut doubtful: Vec<_> =
+        doubts.into_iter().map(|(key, it)| (it, evidence.pool.name(key).to_vec())).collect();
+    doubtful.sort_unstable();
+    uncertain.extend(relies_on_mixed_file(draft).then_some(Uncertainty::OldPages));
+    let is_proven = lost_revisions.is_empty() && doubtful.is_empty() && uncertain.is_empty();
+    let committed = log.commit.max(draft.newest.index);
+    Report {
+        verdict: match (is_proven && access == Access::Intact, live.is_empty()) {
+            (true, _) => Verdict::Complete,
+            (false, false) => Verdict::Partial,
+            (false, true) => Verdict::Failed,
+        },
+        damage: evidence.damage.clone(),
+        revision: end.revision,
+        keys: live.len() as u64,
+        leases: draft.tables[Bucket::Lease].len(),
+        users: draft.tables[Bucket::AuthUsers].len(),
+        v2_keys: false,
+        auth_enabled: draft.tables.is_auth_enabled(),
+        access,
+        lost_revisions,
+        doubtful,
+        uncommitted_entries: log.between(committed, end.index).len() as u64,
+        later_writes: if log.last().max(log.commit) > end.index {
+            Later::Lost
+        } else if log.witnesses.is_empty()
+            || draft.replayed.last().map(|it| it.1) != Some(log.last())
+            || evidence.trees.iter().any(|it| it.index > log.last())
+            || uncertain.contains(&Uncertainty::End)
+        {
+            Later::Possible
+        } else {
+            Later::NoSign
+        },
+        uncertain,
+        etcd_version: None,
+        voters: Vec::new(),
+    }
+}
+
+/// Completes the report of the chosen draft.
+pub(crate) fn add_cluster(report: &mut Report, cluster: &Cluster, evidence: &Evidence<'_>) {
+    let mixed = evidence.files.values().filter(|it| it.condition.get() == Condition::Mixed);
+    report.damage.extend(mixed.map(|it| DamageKind::Inconsistent.at(&it.path)));
+    report.damage.extend(cluster.damage.iter().cloned());
+    report.damage.sort_by(|a, b| a.path.cmp(&b.path));
+    let voters: Vec<_> = cluster.members.iter().filter(|it| !it.is_learner).collect();
+    let unread = voters.iter().filter(|it| !evidence.log.witnesses.contains(&it.id.get())).count();
+    if report.later_writes == Later::NoSign && unread > voters.len() / 2 {
+        report.later_writes = Later::OnOtherMembers;
+    }
+    let name =
+        |it: &state::Member| if it.name.is_empty() { it.id.to_string() } else { it.name.clone() };
+    report.voters = voters.into_iter().map(|it| (name(it), it.peer_urls.clone())).collect();
+    report.voters.sort();
+    report.etcd_version.clone_from(&cluster.version);
+    report.v2_keys = !cluster.v2.is_empty();
+    report.uncertain.extend(cluster.lacks_v2_changes.then_some(Uncertainty::V2Keys));
+    report.verdict = match report.verdict {
+        Verdict::Complete if cluster.lacks_v2_changes => Verdict::Partial,
+        Verdict::Failed if report.v2_keys => Verdict::Partial,
+        verdict => verdict,
+    };
+}
+
+fn doubts(draft: &Draft<'_>, live: &[&Row], last_lost: i64) -> BTreeMap<KeyId, Doubt> {
+    let evidence = draft.evidence;
+    let firm = evidence.rows.iter().filter(|it| it.is_put() || it.proof >= Proof::OneBlock);
+    let newest: HashMap<KeyId, i64> = firm.map(|it| (it.content.key, it.rev.main)).collect();
+    let holes: Vec<_> = draft
+        .trees
+        .iter()
+        .filter(|it| !it.is_abandoned)
+        .map(|it| (it, unaccounted(evidence, &[it])))
+        .collect();
+    // A finished compaction has already removed every row that an earlier revision replaced.
+    let settled = draft.trees.iter().map(|it| it.finished()).min().unwrap_or(0);
+    let mut doubts = draft.doubts.clone();
+    for row in live {
+        let (key, revision) = (row.content.key, row.rev.main);
+        let is_disputed = newest.get(&key) > Some(&revision)
+            || holes.iter().any(|(tree, holes)| !holes.contains(revision) && !tree.has(row.rev));
+        let is_in_sound_tree = row.is_reachable && evidence.files[&row.file].is_sound();
+        let reasons = [
+            (row.proof == Proof::Damaged, Doubt::Damaged),
+            (row.origin == Origin::Inferred, Doubt::Inferred),
+            (row.origin == Origin::Loose || is_disputed, Doubt::MaybeDeleted),
+            (row.proof == Proof::Spanning && !is_in_sound_tree, Doubt::MaybeTorn),
+            (last_lost > settled.max(revision), Doubt::MaybeOutdated),
+        ];
+        if let Some((_, doubt)) = reasons.into_iter().find(|it| it.0) {
+            doubts.entry(key).and_modify(|it| *it = doubt.min(*it)).or_insert(doubt);
+        }
+    }
+    doubts
+}
+
+/// Whether each row after the compaction continues the previous row of its key.
+fn has_unbroken_versions(draft: &Draft<'_>) -> bool {
+    let is_checksummed = |it: &&&Tree| draft.evidence.condition(it) == Condition::Checksummed;
+    let trusted = draft.trees.iter().filter(is_checksummed).filter_map(|it| it.revision);
+    let trusted = trusted.max().unwrap_or(0).max(draft.compacted);
+    let mut previous: HashMap<KeyId, &Row> = HashMap::new();
+    draft.rows.values().all(|row| {
+        match previous.insert(row.content.key, row).filter(|it| it.is_put()) {
+            _ if row.rev.main <= trusted => true,
+            Some(it) => {
+                row.is_tombstone || (row.created, row.version) == (it.created, it.version + 1)
+            }
+            None => (row.created, row.version) == (row.rev.main, 1),
+        }
+    })
+}
+
+/// Among compacted revisions, an outdated page can fit into the tree. A file with such pages
+/// therefore needs a second source for each of them.
+fn relies_on_mixed_file(draft: &Draft<'_>) -> bool {
+    let mut mixed =
+        draft.trees.iter().filter(|it| draft.evidence.condition(it) == Condition::Mixed);
+    mixed.any(|suspect| {
+        let others: Vec<_> = draft
+            .trees
+            .iter()
+            .copied()
+            .filter(|it| {
+                it.file != suspect.file || draft.evidence.condition(it) != Condition::Mixed
+            })
+            .collect();
+        unaccounted(draft.evidence, &others).first_in(0, draft.compacted).is_some()
+    })
+}

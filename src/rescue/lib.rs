@@ -1,0 +1,97 @@
+//! Builds a snapshot from what is left of damaged databases and logs. See docs/internals/rescue.md.
+//!
+//! A row of etcd's `key` bucket never changes, so every copy of it is a fact, wherever it is found.
+//! The work lies in proving that no row is missing, obsolete or torn. `evidence` gathers the facts,
+//! `draft` selects rows, `replay` and `infer` fill holes from the log, and `judge` states what
+//! remains unproven. Values stay in their files until the snapshot is written.
+//!
+//! No agent imports this crate, so a rescue never runs automatically (R7). All calls block.
+
+mod access;
+mod anchors;
+mod buckets;
+mod cluster;
+mod database;
+mod draft;
+mod effects;
+mod error;
+mod evidence;
+mod history;
+mod infer;
+mod judge;
+mod leases;
+mod log;
+mod pages;
+mod ranges;
+mod replay;
+mod report;
+mod rows;
+mod sources;
+#[cfg(test)]
+mod tests;
+mod workspace;
+mod write;
+
+use std::path::{Path, PathBuf};
+
+pub use bolt::tolerant::RESCUE_ADVICE;
+
+use self::{database::Tree, draft::Draft, evidence::Evidence};
+pub use self::{
+    error::RescueError,
+    report::{Access, Damage, DamageKind, Doubt, Later, Report, Uncertainty, Verdict},
+    workspace::Workspace,
+};
+
+/// Examines the sources, and writes a snapshot to `to` unless the verdict is `Failed`.
+pub fn rescue(
+    sources: &[PathBuf],
+    to: Option<&Path>,
+    workspace: &Workspace<'_>,
+) -> Result<Report, RescueError> {
+    let evidence = Evidence::gather(sources, workspace)?;
+    let (empty, unknown) = (Tree::of_new_cluster(), Tree::unknown());
+    let mut trees: Vec<&Tree> = evidence.trees.iter().collect();
+    if trees.is_empty() {
+        trees.push(&unknown);
+    }
+    let suspects = evidence.suspects();
+    let mut best = attempt(&evidence, &trees)?;
+    if evidence.suspects() != suspects {
+        // The log has exposed a file that looked sound, so its tree proves less than was assumed.
+        best = attempt(&evidence, &trees)?;
+    }
+    // An intact older state is better than a damaged newer one, if the log leads on from it.
+    let bases = trees.iter().copied().filter(|it| trees.len() > 1 && evidence.is_sound(it));
+    for base in bases.chain(evidence.log.begins_empty().then_some(&empty)) {
+        if best.1.verdict == Verdict::Complete {
+            break;
+        }
+        let other = attempt(&evidence, &[base])?;
+        if other.1.verdict == Verdict::Complete {
+            best = other;
+        }
+    }
+    let (draft, mut report) = best;
+    let cluster = cluster::read(&draft)?;
+    judge::add_cluster(&mut report, &cluster, &evidence);
+    if let Some(to) = to.filter(|_| report.verdict != Verdict::Failed) {
+        write::snapshot(&draft, &cluster, to)?;
+    }
+    Ok(report)
+}
+
+/// Builds the latest state from `trees`, of which the first is the newest.
+fn attempt<'a>(
+    evidence: &'a Evidence<'a>,
+    trees: &[&'a Tree],
+) -> Result<(Draft<'a>, Report), RescueError> {
+    let mut draft = Draft::new(evidence, trees);
+    infer::before_replay(&mut draft)?;
+    replay::all(&mut draft)?;
+    infer::after_replay(&mut draft)?;
+    leases::check(&mut draft);
+    let access = access::check(&draft)?;
+    let report = judge::report(&draft, access);
+    Ok((draft, report))
+}

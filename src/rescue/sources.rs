@@ -1,0 +1,136 @@
+//! Finds and locks the files of a source, and opens its databases in bbolt's format.
+
+use std::{
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use aws_lc_rs::digest;
+use backend::Inspection;
+use bolt::Packing;
+use datadir::{Layout, inspect::InspectError};
+use disk::{Disk, DiskFile, DiskLock, Open};
+
+use crate::{
+    error::RescueError,
+    report::{Damage, DamageKind},
+    workspace::Workspace,
+};
+
+const SECTOR_BYTES: u64 = 512;
+const HASH_BYTES: usize = 32;
+const CHUNK_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Source {
+    /// The member's own database comes first.
+    pub(crate) databases: Vec<PathBuf>,
+    pub(crate) wal: Option<PathBuf>,
+    /// The directory of the `.snap` files, if the source is a member.
+    pub(crate) snap: Option<PathBuf>,
+    pub(crate) _locks: Vec<Box<dyn DiskLock>>,
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> RescueError {
+    move |source| RescueError::Source { path: path.to_owned(), source }
+}
+
+/// Accepts a data directory, its `member` directory, a directory of log segments, or a file.
+pub(crate) fn locate(disk: &dyn Disk, path: &Path) -> Result<Source, RescueError> {
+    let layout_of = |member: &Path| Layout::with_member(path, member.into(), &member.join("wal"));
+    let lock = |layout: &Layout| {
+        datadir::inspect::lock(disk, layout).map_err(|error| match error {
+            InspectError::InUse { .. } => RescueError::InUse(path.to_owned()),
+            error => unreadable(path)(io::Error::other(error)),
+        })
+    };
+    let items = match disk.list(path) {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => {
+            let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+            let member = real.ancestors().nth(2).map(layout_of);
+            let member = member.filter(|it| real == it.guard || real == it.store);
+            let _locks = member.as_ref().map(lock).transpose()?.unwrap_or_default();
+            return Ok(Source { databases: vec![path.to_owned()], _locks, ..Source::default() });
+        }
+        items => items.map_err(unreadable(path))?,
+    };
+    let has = |name: &str| items.iter().any(|it| it.name == name);
+    let layout = if has("member") {
+        layout_of(&path.join("member"))
+    } else if has("snap") || has("wal") {
+        layout_of(path)
+    } else if wal::exists(disk, path).map_err(unreadable(path))? {
+        let _locks = lock(&Layout::new(path, path))?;
+        return Ok(Source { wal: Some(path.to_owned()), _locks, ..Source::default() });
+    } else {
+        return Err(RescueError::NoMember(path.to_owned()));
+    };
+    let _locks = lock(&layout)?;
+    let has_store = disk.exists(&layout.store).map_err(unreadable(&layout.store))?;
+    let is_ours = layout.guard(disk).ok().flatten() == Some(true)
+        || (has_store && bolt::Reader::open(disk, &layout.guard).is_err());
+    let mut databases = vec![if is_ours { layout.store } else { layout.guard }];
+    let received = disk.list(&layout.snap).unwrap_or_default().into_iter();
+    databases.extend(
+        received.rev().find(|it| datadir::received_index(&it.name).is_some()).map(|it| it.path),
+    );
+    Ok(Source { databases, wal: Some(layout.wal), snap: Some(layout.snap), _locks })
+}
+
+pub(crate) struct Opened {
+    pub(crate) file: Box<dyn DiskFile>,
+    /// The source itself, or its temporary copy.
+    pub(crate) plain: PathBuf,
+    pub(crate) is_checksummed: bool,
+}
+
+/// Opens a database. One in another format is first converted to the file `copy`.
+pub(crate) fn open(
+    path: &Path,
+    copy: &Path,
+    workspace: &Workspace<'_>,
+    damage: &mut Vec<Damage>,
+) -> Result<Option<Opened>, RescueError> {
+    let disk = &*workspace.disk;
+    let is_store = datadir::is_store(disk, path);
+    let plain = if is_store {
+        let Ok(store) = Inspection::open(disk, path) else {
+            damage.push(DamageKind::Checksum.at(path));
+            return Ok(None);
+        };
+        datadir::export::write_stopped(&store, bolt::Writer::create(disk, copy)?)?;
+        copy
+    } else if let Ok(Some(packing)) = Packing::of(disk, path) {
+        let extracted = packing.extract(disk, path, copy, disk.free_bytes(workspace.scratch)?);
+        extracted.map_err(io::Error::other).map_err(unreadable(path))?;
+        copy
+    } else {
+        path
+    };
+    let file = match disk.open(plain, Open::Read) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            damage.push(DamageKind::DatabaseMissing.at(path));
+            return Ok(None);
+        }
+        file => file.map_err(unreadable(path))?,
+    };
+    let has_checksum = file.len().map_err(unreadable(path))? % SECTOR_BYTES == HASH_BYTES as u64;
+    let is_right = has_checksum && matches_checksum(&*file, workspace).unwrap_or(false);
+    damage.extend((has_checksum && !is_right).then(|| DamageKind::Checksum.at(path)));
+    Ok(Some(Opened { file, plain: plain.to_owned(), is_checksummed: is_store || is_right }))
+}
+
+fn matches_checksum(file: &dyn DiskFile, workspace: &Workspace<'_>) -> io::Result<bool> {
+    let end = file.len()?.saturating_sub(HASH_BYTES as u64);
+    let (mut hash, mut chunk, mut offset) = (digest::Context::new(&digest::SHA256), Vec::new(), 0);
+    while offset < end {
+        (workspace.progress)("verifying a snapshot", offset, end);
+        chunk.resize(usize::try_from(CHUNK_BYTES.min(end - offset)).unwrap_or(0), 0);
+        file.read_at(&mut chunk, offset)?;
+        hash.update(&chunk);
+        offset += CHUNK_BYTES;
+    }
+    let mut stated = [0; HASH_BYTES];
+    file.read_at(&mut stated, end)?;
+    Ok(hash.finish().as_ref() == stated)
+}

@@ -1,0 +1,111 @@
+//! `rescue` on the files of a real member, and the commands that it prints.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context, Result, ensure};
+use disk::RealDisk;
+use serde_json::Value;
+
+use super::Shell;
+use crate::harness::{
+    cluster::Cluster,
+    damage::{BLOCK, mixed},
+    oracle::Kind,
+    safety::{ensure_safety, ensure_safety_eq},
+};
+
+const RESCUE: &str = "etcd-manager rescue $DATA";
+const READ: &str = "etcdctl get / --prefix | cksum; etcdctl user list; etcdctl lease list";
+const FILES: &str = "find $DATA -type f | sort | xargs cksum";
+
+async fn write(cluster: &Cluster, round: usize) -> Result<i64> {
+    let (mut api, mut revision) = (cluster.nodes[0].api()?, 0);
+    for number in round * 50..round * 50 + 80 {
+        let value = format!("{round}.{number} ").repeat(1 + number % 7 * 150);
+        revision = api.put(&format!("/key/{number}"), &value).await?;
+    }
+    Ok(revision)
+}
+
+/// Runs the commands of a report, and returns the content of the restored member.
+async fn restore(cluster: &mut Cluster, shell: &Shell, report: &Value) -> Result<String> {
+    let commands = report["commands"].as_array().context("no commands")?;
+    let commands: Vec<_> = commands.iter().filter_map(Value::as_str).collect();
+    shell.run(0, &format!("{}\nrm -r $DATA; mv *.restored $DATA", commands.join("\n")))?;
+    cluster.nodes[0].start()?;
+    cluster.ready().await?;
+    shell.run(0, READ)
+}
+
+async fn rescues(kind: Kind) -> Result<()> {
+    let mut cluster = Cluster::start(kind, 1, &["--snapshot-count=40"]).await?;
+    let (mut shell, dir) = (Shell::new(&cluster)?, cluster.nodes[0].data_dir());
+    shell.variables.extend([("DATA", dir.display().to_string()), ("ETCDCTL_API", "3".to_owned())]);
+    write(&cluster, 0).await?;
+    let expected = shell.run(0, READ)?;
+    shell.run(5, RESCUE)?;
+    shell.run(5, &format!("{RESCUE}/member/snap/db"))?;
+
+    // The first log reaches back to the empty cluster, so it suffices.
+    cluster.nodes[0].kill();
+    shell.run(0, "rm -f $DATA/member/snap/db $DATA/member/kv/state.redb")?;
+    let report = shell.json(0, &format!("{RESCUE} --to first.db"))?;
+    ensure_safety_eq!(restore(&mut cluster, &shell, &report).await?, expected);
+
+    shell.run(0, "etcdctl del /key/1 --prefix")?;
+    let revision = write(&cluster, 1).await?;
+    shell.run(0, &format!("etcdctl compaction --physical {}", revision - 20))?;
+    let database = dir.join("member/snap/db");
+    let old = fs::read(&database)?;
+    shell.run(0, "etcdctl user add ann:secret; etcdctl del /key/2 --prefix; etcdctl put /leased x --lease $(etcdctl lease grant 900 | cut -d' ' -f2)")?;
+    write(&cluster, 2).await?;
+    let expected = shell.run(0, READ)?;
+    cluster.nodes[0].stop()?;
+    let report = if kind == Kind::Ours {
+        shell.json(0, &format!("rm $DATA/member/wal/*; {RESCUE} --to last.db"))?
+    } else {
+        damage_database(&shell, &database, &old)?
+    };
+    ensure_safety_eq!(restore(&mut cluster, &shell, &report).await?, expected);
+    Ok(())
+}
+
+/// Tries several kinds of damage, and returns the report for the last.
+fn damage_database(shell: &Shell, database: &Path, old: &[u8]) -> Result<Value> {
+    let (new, intact) = (fs::read(database)?, shell.json(0, RESCUE)?);
+    ensure!(intact["damage"] == serde_json::json!([]), "{intact}");
+    for file in [old, &[&[0; 2 * BLOCK], &new[2 * BLOCK..]].concat()] {
+        disk::replace(&RealDisk, database, file)?;
+        shell.says(1, "etcd-node image --data-dir $DATA --out refused.db", "rescue PATH")?;
+        let report = shell.json(0, RESCUE)?;
+        let facts = ["revision", "keys", "users", "leases"];
+        ensure_safety!(facts.iter().all(|it| report[it] == intact[it]), "{report}");
+    }
+    shell.run(12, "head -c 65536 /dev/zero >blank; etcd-manager rescue blank --to none.db")?;
+    shell.run(0, "LC_ALL=C sed s/authUsers/authUserz/g $DATA/member/snap/db >no-users")?;
+    shell.run(5, "etcd-manager rescue no-users --to none.db")?;
+    shell.run(11, "etcd-manager rescue no-users --to none.db --allow-weaker-auth")?;
+
+    disk::replace(&RealDisk, database, &mixed(old, &new, 1))?;
+    let before = shell.run(0, FILES)?;
+    for refused in ["$DATA/new.db", "first.db"] {
+        shell.run(2, &format!("{RESCUE} --to {refused}"))?;
+    }
+    let report = shell.json(11, &format!("{RESCUE} --to last.db"))?;
+    ensure_safety_eq!(shell.run(0, FILES)?, before);
+    ensure_safety_eq!(shell.run(0, "stat -c %a last.db last.db.doubtful.txt")?.trim(), "600\n600");
+    Ok(report)
+}
+
+#[tokio::test]
+async fn a_rescue_gives_the_last_acknowledged_state_and_changes_no_source() -> Result<()> {
+    rescues(Kind::Real35).await
+}
+
+#[tokio::test]
+async fn soak_every_server_can_be_rescued() -> Result<()> {
+    for kind in [Kind::Real33, Kind::Real34, Kind::Real36, Kind::Real37, Kind::Ours] {
+        Box::pin(rescues(kind)).await.with_context(|| format!("{kind:?}"))?;
+    }
+    Ok(())
+}
