@@ -40,9 +40,17 @@ pub struct Variables {
     values: BTreeMap<String, String>,
     /// The home directory, for the files of the AWS tools.
     home: Option<PathBuf>,
+    uses_default_profile: bool,
 }
 
 impl Variables {
+    /// Falls back to the profile `default` in the home directory, as the AWS tools do. This is for
+    /// a user's own command: agents use only credentials that were selected for them.
+    #[must_use]
+    pub fn with_default_profile(&self) -> Self {
+        Self { uses_default_profile: true, ..self.clone() }
+    }
+
     fn settings(&self) -> Vec<Setting> {
         self.values.iter().map(|(name, value)| Setting::new(name, value)).collect()
     }
@@ -56,7 +64,7 @@ impl FromIterator<(OsString, OsString)> for Variables {
         let mut values: BTreeMap<_, _> = texts.collect();
         let home = values.remove("home").map(PathBuf::from);
         values.retain(|name, _| service_of(name).is_some());
-        Self { values, home }
+        Self { values, home, uses_default_profile: false }
     }
 }
 
@@ -162,7 +170,7 @@ impl Credentials {
         let sections =
             sections.map_err(|cause| ConfigError::File { origin: origin.clone(), cause })?;
         let keys = sections.as_ref().map(|it| it.keys.clone()).unwrap_or_default();
-        let mut settings = profile::select(disk, url, sections, variables)
+        let mut settings = profile::select(disk, url, file.zip(sections), variables)
             .map_err(|cause| ConfigError::Profile { origin: origin.clone(), cause })?;
         settings.retain(|it| {
             !it.value.is_empty() && service_of(&it.name).is_none_or(|of| of == url.service)

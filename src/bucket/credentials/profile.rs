@@ -23,6 +23,13 @@ const COMPLETE: [&str; 5] = [
     "aws_instance_credentials",
     "aws_web_identity_token_file",
 ];
+/// The settings that `aws configure` keeps apart from a profile's keys, each with all its names.
+const ADDRESS: [&[&str]; 4] = [
+    &["region", "default_region"],
+    &["endpoint", "endpoint_url", "endpoint_url_s3", "services"],
+    &["ca_bundle"],
+    &["addressing_style", "virtual_hosted_style_request"],
+];
 
 /// Why no profile was selected.
 #[derive(Debug, thiserror::Error)]
@@ -42,10 +49,11 @@ pub enum ProfileError {
 pub(super) fn select(
     disk: &dyn Disk,
     url: &StoreUrl,
-    file: Option<Sections>,
+    file: Option<(&Path, Sections)>,
     variables: &Variables,
 ) -> Result<Vec<Setting>, ProfileError> {
     let environment = variables.settings();
+    let (path, file) = file.unzip();
     let is_file = file.is_some();
     let Sections { top, of_store, mut profiles, .. } =
         file.unwrap_or_else(|| Sections { top: environment.clone(), ..Sections::default() });
@@ -58,7 +66,8 @@ pub(super) fn select(
     }
     let mut named = profile_name(&own).filter(|_| is_s3);
     for (variable, default) in SHARED.into_iter().filter(|_| is_s3) {
-        let home = variables.home.as_ref().filter(|_| !is_file && named.is_some());
+        let is_wanted = named.is_some() || variables.uses_default_profile;
+        let home = variables.home.as_ref().filter(|_| !is_file && is_wanted);
         let default = home.map(|home| home.join(default));
         let default = default.filter(|path| disk.exists(path).unwrap_or(true));
         let Some(path) = value(&own, variable).map(PathBuf::from).or(default) else { continue };
@@ -74,21 +83,61 @@ pub(super) fn select(
     let with_default = |own: Vec<Setting>, default: Vec<Setting>| {
         if is_file { [own, default].concat() } else { [default, own].concat() }
     };
-    let Some(name) = named else {
+    let complete = |name: &str, settings| match path.filter(|_| is_s3 && !has_credentials) {
+        Some(path) => with_address(settings, name, path, disk, url, &environment),
+        None => Ok(settings),
+    };
+    let Some(name) = named.map(str::to_owned) else {
         let has_shared = SHARED.iter().any(|(variable, _)| value(&own, variable).is_some());
         let default = profiles.remove(DEFAULT).filter(|_| !has_section || has_shared);
-        return Ok(with_default(own, default.unwrap_or_default()));
+        return match default {
+            Some(profile) => complete(DEFAULT, with_default(own, profile)),
+            None => Ok(own),
+        };
     };
-    match profiles.remove(name) {
-        Some(profile) if name == DEFAULT => Ok(with_default(own, profile)),
-        Some(profile) => Ok([profile, own].concat()),
+    match profiles.remove(&name) {
+        Some(profile) if name == DEFAULT => complete(&name, with_default(own, profile)),
+        Some(profile) => complete(&name, [profile, own].concat()),
         None if has_credentials => Ok(own),
-        None if profiles.is_empty() => Err(ProfileError::NoProfiles(name.to_owned())),
+        None if profiles.is_empty() => Err(ProfileError::NoProfiles(name)),
         None => {
             let known = profiles.into_keys().collect::<Vec<_>>().join(", ");
-            Err(ProfileError::Unknown(name.to_owned(), known))
+            Err(ProfileError::Unknown(name, known))
         }
     }
+}
+
+/// Adds the parts of the address that a profile of a credentials file lacks: from the environment,
+/// or else from the `config` next to that file. Keys are never added.
+fn with_address(
+    mut settings: Vec<Setting>,
+    profile: &str,
+    file: &Path,
+    disk: &dyn Disk,
+    url: &StoreUrl,
+    environment: &[Setting],
+) -> Result<Vec<Setting>, ProfileError> {
+    let path = value(environment, SHARED[0].0)
+        .map_or_else(|| file.with_file_name("config"), PathBuf::from);
+    let configured = match shared(disk, &path, url) {
+        Ok(mut sections) => sections.profiles.remove(profile).unwrap_or_default(),
+        // Elsewhere, `config` may belong to any program.
+        Err(error) if path.ends_with(SHARED[0].1) && disk.exists(&path).unwrap_or(false) => {
+            return Err(error);
+        }
+        Err(_) => Vec::new(),
+    };
+    for names in ADDRESS {
+        let is_part = |it: &Setting| {
+            !it.value.is_empty() && names.contains(&it.name.trim_start_matches("aws_"))
+        };
+        for source in [environment, &configured] {
+            if !settings.iter().any(is_part) {
+                settings.extend(source.iter().filter(|it| is_part(it)).cloned());
+            }
+        }
+    }
+    Ok(settings)
 }
 
 /// Reads a file of the AWS tools, and notes its path in each setting for error messages.

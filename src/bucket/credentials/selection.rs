@@ -73,7 +73,7 @@ impl Expiry {
 }
 
 impl Selection {
-    /// `variables` can only select a profile of the file.
+    /// `variables` can only select a profile of the file, and supply its region and endpoint.
     pub fn load(
         stores: &[StoreUrl],
         disk: &dyn Disk,

@@ -96,6 +96,20 @@ fn a_profile_is_selected_in_the_file_or_the_environment() {
 }
 
 #[test]
+fn only_a_profile_gets_its_missing_address_from_elsewhere() {
+    let (config, region) = (("AWS_CONFIG_FILE", "/home/.aws/config"), ("AWS_REGION", "e"));
+    for (text, environment, expected) in [
+        (PROFILES, [config, ("AWS_PROFILE", "backup")], "aws_access_key_id=b region=b"),
+        (PROFILES, [config, ("AWS_SESSION_TOKEN", "t")], "aws_access_key_id=d region=d"),
+        (PROFILES, [config, region], "aws_access_key_id=d aws_region=e"),
+        ("[default]\nregion=own", [config, region], "region=own"),
+        ("AWS_ACCESS_KEY_ID=i", [config, region], "aws_access_key_id=i"),
+    ] {
+        assert_eq!(load(text, "s3://b", &environment).as_deref(), Ok(expected), "{text}");
+    }
+}
+
+#[test]
 fn the_proxy_for_the_scheme_of_the_endpoint_is_used() {
     let proxies = "HTTP_PROXY=plain\nhttps_proxy=tls\nALL_PROXY=all\nNO_PROXY=a, b\n";
     assert_eq!(load(proxies, "gs://b", &[]).unwrap(), "proxy_url=tls proxy_excludes=a, b");
