@@ -29,6 +29,8 @@ mod free_space;
 mod fuzz;
 mod id;
 mod inventory;
+mod job_record;
+mod key_sample;
 mod keyring;
 mod kit;
 mod leases;
@@ -66,6 +68,8 @@ pub use delta_stream::TimeSpan;
 pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};
 pub use id::{BackupId, IdError, find};
 pub use inventory::{FileId, Inventory, ListedLocation};
+pub use job_record::{EpochCause, IncludedFiles, JobRecord};
+pub use key_sample::KeySample;
 pub use keyring::{
     KeyFileError, Keyring, MissingKey, generate_key, generate_key_like, is_post_quantum,
 };
@@ -84,7 +88,7 @@ pub use replay::{KeyQuery, ReplayError, SortedKeys, snapshot_keys};
 pub use retention::{Candidate, Evaluated, RetentionVerdict, evaluate, expired_before, expiring};
 pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{
-    SavedDir, SnapshotFacts, contradicts, copy_as_snapshot, inspect_dir, read_saved_file,
+    SavedDir, SnapshotFacts, copy_as_snapshot, has_writes, inspect_dir, read_saved_file,
     read_snapshot, seal_database, write_empty_snapshot,
 };
 pub use snapshot_use::SnapshotUse;

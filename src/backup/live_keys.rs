@@ -27,7 +27,8 @@ pub struct KeyDigest {
     pub revision: i64,
     /// The encoded size of the key-value pair.
     pub bytes: u64,
-    hash: [u8; 32],
+    pub(crate) is_leased: bool,
+    pub(crate) hash: [u8; 32],
 }
 
 impl KeyDigest {
@@ -38,6 +39,7 @@ impl KeyDigest {
             key: pair.key.to_vec(),
             revision: pair.mod_revision,
             bytes: encoded.len() as u64,
+            is_leased: pair.lease != 0,
             hash: Sha256::digest(&encoded).into(),
         }
     }
@@ -45,7 +47,7 @@ impl KeyDigest {
 
 /// The keys that exist at a snapshot's revision, in ascending order.
 ///
-/// A sorted record starts with the row's number. Unless the row is a deletion, the revision, size and hash follow.
+/// A sorted record starts with the row's number. Unless the row is a deletion, the revision, size, lease flag and hash follow.
 pub struct LiveKeys(MergerIter<ScratchFile, LastVersion>);
 
 impl LiveKeys {
@@ -65,6 +67,7 @@ impl LiveKeys {
                 let digest = KeyDigest::of(&pair);
                 record.extend(digest.revision.to_be_bytes());
                 record.extend(digest.bytes.to_be_bytes());
+                record.push(digest.is_leased.into());
                 record.extend(digest.hash);
             }
             sorter.insert(&pair.key, record).map_err(io::Error::other)
@@ -97,11 +100,13 @@ impl LiveKeys {
 fn decode(key: &[u8], record: &[u8]) -> Option<KeyDigest> {
     let (_number, rest) = record.split_first_chunk::<8>()?;
     let (revision, rest) = rest.split_first_chunk::<8>()?;
-    let (bytes, hash) = rest.split_first_chunk::<8>()?;
+    let (bytes, rest) = rest.split_first_chunk::<8>()?;
+    let (lease, hash) = rest.split_first()?;
     Some(KeyDigest {
         key: key.to_vec(),
         revision: i64::from_be_bytes(*revision),
         bytes: u64::from_be_bytes(*bytes),
+        is_leased: *lease != 0,
         hash: hash.try_into().ok()?,
     })
 }

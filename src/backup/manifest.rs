@@ -4,7 +4,13 @@
 use base::{ClusterId, VerificationLevel};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::{delta::Position, id::BackupId, keyring::ENCRYPTED, snapshot::SnapshotFacts};
+use crate::{
+    delta::Position,
+    id::BackupId,
+    job_record::{IncludedFiles, JobRecord},
+    keyring::ENCRYPTED,
+    snapshot::SnapshotFacts,
+};
 
 /// The suffix of a compressed snapshot.
 pub(crate) const PACKED: &str = ".db.zst";
@@ -69,9 +75,25 @@ pub struct UnmanagedCluster {
     pub version: String,
     /// Each voter's name and peer URLs.
     pub voters: Vec<(String, Vec<String>)>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "JobRecord::read"
+    )]
+    pub job: Option<JobRecord>,
 }
 
 impl Manifest {
+    #[must_use]
+    pub fn job(&self) -> Option<&JobRecord> {
+        self.unmanaged.as_ref()?.job.as_ref()
+    }
+
+    #[must_use]
+    pub fn included(&self) -> Option<&IncludedFiles> {
+        self.job()?.files.as_ref()
+    }
+
     /// The name of the file with the compressed snapshot.
     #[must_use]
     pub fn file_name(&self) -> String {

@@ -11,7 +11,10 @@ use parking_lot::Mutex;
 
 /// The progress of the current pass. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Meter(Arc<Mutex<Option<Pass>>>);
+pub struct Meter {
+    pass: Arc<Mutex<Option<Pass>>>,
+    notice: Arc<Mutex<Option<String>>>,
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Pass {
@@ -26,11 +29,11 @@ struct Pass {
 impl Meter {
     pub fn start(&self, name: &'static str, total: u64) {
         let (started, elapsed) = (SystemClock.now(), Duration::ZERO);
-        *self.0.lock() = Some(Pass { name, bytes: 0, total, started, elapsed });
+        *self.pass.lock() = Some(Pass { name, bytes: 0, total, started, elapsed });
     }
 
     pub fn add(&self, bytes: u64) {
-        if let Some(pass) = self.0.lock().as_mut().filter(|_| bytes > 0) {
+        if let Some(pass) = self.pass.lock().as_mut().filter(|_| bytes > 0) {
             pass.bytes += bytes;
             pass.elapsed = SystemClock.now().saturating_duration_since(pass.started);
         }
@@ -38,7 +41,7 @@ impl Meter {
 
     /// Sets the position, and starts a pass unless that continues the current one.
     pub fn set(&self, name: &'static str, bytes: u64, total: u64) {
-        let current = *self.0.lock();
+        let current = *self.pass.lock();
         let current =
             current.filter(|it| (it.name, it.total) == (name, total) && it.bytes <= bytes);
         if current.is_none() {
@@ -47,10 +50,18 @@ impl Meter {
         self.add(bytes - current.map_or(0, |it| it.bytes));
     }
 
+    /// Shows the cause of a delay in place of the progress.
+    pub fn set_notice(&self, notice: Option<String>) {
+        *self.notice.lock() = notice;
+    }
+
     /// The name, bytes, rate and remaining time of an unfinished pass.
     #[must_use]
     pub fn describe(&self) -> Option<String> {
-        let Pass { name, bytes, total, elapsed, .. } = (*self.0.lock())?;
+        if let Some(notice) = &*self.notice.lock() {
+            return Some(notice.clone());
+        }
+        let Pass { name, bytes, total, elapsed, .. } = (*self.pass.lock())?;
         (bytes < total).then(|| format!("{name}: {}", shown_transfer(bytes, total, elapsed)))
     }
 

@@ -59,6 +59,19 @@ pub(crate) fn read_back(file: Box<dyn DiskFile>) -> io::Result<(u64, u32)> {
     Ok((io::copy(&mut file, &mut read)?, read.crc32c()))
 }
 
+/// Checks a stored file against its manifest, for a writer that has no private key.
+pub(crate) fn check_stored(from: impl Read, manifest: &Manifest) -> io::Result<()> {
+    let mut stored = Hashed::new(io::sink());
+    io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, from), &mut stored)?;
+    if stored.content() != manifest.stored {
+        let id = manifest.id;
+        return Err(damaged(format!(
+            "{id} is damaged: the file's checksum does not match its manifest"
+        )));
+    }
+    Ok(())
+}
+
 /// Decodes a stored snapshot and checks it against its manifest. Writes the snapshot to `to`, if
 /// given.
 pub(crate) fn unpack(

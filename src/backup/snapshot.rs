@@ -1,6 +1,7 @@
 //! Reads and checks etcd snapshot files: a bbolt database followed by its SHA-256.
 
 use std::{
+    collections::BTreeMap,
     io::{self, ErrorKind},
     ops::ControlFlow,
     path::{Path, PathBuf},
@@ -91,31 +92,37 @@ pub fn read_saved_file(
     ))
 }
 
-/// Whether a snapshot has other writes at the revision of `position`, and so another history.
-/// `false` if that revision is compacted.
-pub fn contradicts(disk: &dyn Disk, path: &Path, position: Position) -> io::Result<bool> {
-    let reader = bolt::Reader::open(disk, path).map_err(bolt_error)?;
-    let mut is_compacted = false;
+/// For each position, whether a snapshot has the same writes at that revision, and so the same
+/// history. `None` if a compaction may have removed them.
+pub fn has_writes(
+    file: Box<dyn DiskFile>,
+    positions: &[Position],
+) -> io::Result<Vec<Option<bool>>> {
+    let reader = bolt::Reader::from_file(file, Path::new("the snapshot")).map_err(bolt_error)?;
+    let mut compacted = None;
     reader
         .scan(b"meta", &mut |key, value| {
-            is_compacted |=
-                COMPACTION.contains(&key) && main_revision(value) >= Some(position.revision);
-            ControlFlow::Continue(())
-        })
-        .map_err(bolt_error)?;
-    if is_compacted {
-        return Ok(false);
-    }
-    let mut found = Position { puts: 0, ..position };
-    reader
-        .scan(b"key", &mut |key, value| {
-            if main_revision(key) == Some(position.revision) {
-                found.see(position.revision, (!is_tombstone(key)).then_some(value));
+            if COMPACTION.contains(&key) {
+                compacted = compacted.max(main_revision(value));
             }
             ControlFlow::Continue(())
         })
         .map_err(bolt_error)?;
-    Ok(found != position)
+    let mut found =
+        BTreeMap::from_iter(positions.iter().map(|it| (it.revision, Position { puts: 0, ..*it })));
+    reader
+        .scan(b"key", &mut |key, value| {
+            if let Some(position) = main_revision(key).and_then(|it| found.get_mut(&it)) {
+                position.see(position.revision, (!is_tombstone(key)).then_some(value));
+            }
+            ControlFlow::Continue(())
+        })
+        .map_err(bolt_error)?;
+    let compare = |position: &Position| {
+        let is_same = found[&position.revision] == *position;
+        (compacted < Some(position.revision) || is_same && position.puts != 0).then_some(is_same)
+    };
+    Ok(positions.iter().map(compare).collect())
 }
 
 /// Appends the correct checksum to a database, replacing any existing one.

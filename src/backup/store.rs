@@ -15,6 +15,7 @@ mod snapshots;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod unmanaged;
 
 pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
 pub use discover::{all_stores_in, stores_at, stores_below, stores_in};

@@ -43,6 +43,22 @@ const PART_COPY_MAX: Duration = Duration::from_secs(2);
 /// The most that one call reads into memory.
 const GET_BYTES_MAX: u64 = 1 << 30;
 const REASON_LETTERS_MAX: usize = 200;
+/// The codes of the stores, and the texts of the libraries, for wrong credentials or a wrong address.
+const MISCONFIGURED: [&str; 13] = [
+    "401 Unauthorized",
+    "403 Forbidden",
+    "AuthenticationFailed",
+    "AuthorizationHeaderMalformed",
+    "ContainerNotFound",
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "NoSuchBucket",
+    "PermanentRedirect",
+    "SignatureDoesNotMatch",
+    "incorrectly configured region",
+    "invalid peer certificate",
+];
 
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_multi_thread().worker_threads(1).thread_name("object-store").enable_all().build()
@@ -282,7 +298,7 @@ fn run_transfer<T: Send + 'static>(
             task.abort();
             Err(StoreError::io(ErrorKind::TimedOut, format!("no answer within {limit:?}")))
         }
-        Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::io(
+        Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::misconfigured(
             ErrorKind::InvalidInput,
             "cannot build a request with these credentials; check them for stray characters",
         )),
@@ -302,6 +318,9 @@ fn to_io_error(error: &object_store::Error) -> io::Error {
         Some(Refusal::Archived) => Refusal::Archived
             .io(format!("{reason}; restore the object from its archive tier first")),
         Some(refusal) => refusal.io(reason),
+        None if MISCONFIGURED.iter().any(|it| reason.contains(it)) => {
+            StoreError::misconfigured(ErrorKind::Other, reason)
+        }
         None => StoreError::io(ErrorKind::Other, reason),
     }
 }

@@ -81,7 +81,11 @@ impl Refusal {
 
     /// Wraps the reason in an [`io::Error`].
     pub fn io(self, reason: impl Into<String>) -> io::Error {
-        io::Error::other(StoreError { reason: reason.into(), refusal: Some(self) })
+        io::Error::other(StoreError {
+            reason: reason.into(),
+            refusal: Some(self),
+            is_transient: false,
+        })
     }
 }
 
@@ -91,12 +95,24 @@ impl Refusal {
 pub struct StoreError {
     reason: String,
     refusal: Option<Refusal>,
+    is_transient: bool,
 }
 
 impl StoreError {
     /// Wraps the reason in an [`io::Error`].
     pub fn io(kind: ErrorKind, reason: impl Into<String>) -> io::Error {
-        io::Error::new(kind, Self { reason: reason.into(), refusal: None })
+        io::Error::new(kind, Self { reason: reason.into(), refusal: None, is_transient: true })
+    }
+
+    /// Like [`Self::io`], for an error that lasts until the credentials or the URL are corrected.
+    pub fn misconfigured(kind: ErrorKind, reason: impl Into<String>) -> io::Error {
+        io::Error::new(kind, Self { reason: reason.into(), refusal: None, is_transient: false })
+    }
+
+    /// Whether an I/O error came from an object store, and the same call may succeed later.
+    #[must_use]
+    pub fn is_transient(error: &io::Error) -> bool {
+        error.get_ref().and_then(|it| it.downcast_ref::<Self>()).is_some_and(|it| it.is_transient)
     }
 
     /// Whether an I/O error came from an object store.

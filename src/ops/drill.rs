@@ -15,7 +15,7 @@ use spec::Binary;
 
 use crate::{
     ca_archive::CaArchive,
-    catalog::restore_point::fault_lines,
+    catalog::{included, loss, restore_point::fault_lines},
     environment::Environment,
     outcome::{FAILED, Failure, USAGE},
     private_dir,
@@ -33,6 +33,8 @@ pub struct DrillRequest {
     pub key_file: Option<PathBuf>,
     pub credentials_file: Option<PathBuf>,
     pub max_age: Option<Duration>,
+    /// Records that the losses before this backup are accepted, which is the drill's only write.
+    pub accept_loss: Option<BackupId>,
 }
 
 /// The result of a drill, as `--output json` prints it.
@@ -144,7 +146,7 @@ fn run(
     scratch: &Path,
     environment: &Environment,
 ) -> Result<DrillReport, Failure> {
-    let DrillRequest { from, key_file, credentials_file, max_age } = request;
+    let DrillRequest { from, key_file, credentials_file, max_age, accept_loss } = request;
     let (key_file, credentials_file) = (key_file.as_deref(), credentials_file.as_deref());
     let wanted = SourceRequest { from, key_file, credentials_file, cluster: None };
     let source = RebuildSource::open(&wanted, environment)?;
@@ -172,30 +174,25 @@ fn run(
             let kit_ms = report.kit.as_ref().map(|kit| kit.written_ms);
             let now_ms = base::unix_ms(environment.clock.wall());
             report.problems.extend(age_problems(restored.at_ms, kit_ms, *max_age, now_ms));
+            check_included(&source.backups.catalog, restored.backup, &mut report);
             report.restored = Some(restored);
         }
         Err(failure) => report.problems.push(failure.text),
     }
-    report.problems.extend(emptied(&source.backups.catalog));
+    if let Some(id) = accept_loss {
+        loss::accept(&source.backups.catalog, *id)?;
+    }
+    report.problems.extend(loss::problems(&source.backups.catalog)?);
     Ok(report)
 }
 
-/// For a backup of an unmanaged cluster: the latest one of an earlier epoch that has more keys,
-/// and their number.
-pub fn earlier_with_more_keys(catalog: &Catalog, manifest: &Manifest) -> Option<(BackupId, u64)> {
-    let keys = manifest.keys.filter(|_| manifest.unmanaged.is_some())?;
-    let mut manifests = catalog.routes().into_iter().map(|it| it.manifest);
-    let earlier = manifests.find(|it| it.id.epoch < manifest.id.epoch && it.keys > Some(keys))?;
-    Some((earlier.id, earlier.keys?))
-}
-
-fn emptied(catalog: &Catalog) -> Option<String> {
-    let latest = catalog.routes().first().map(|it| it.manifest).filter(|it| it.keys == Some(0))?;
-    let (earlier, keys) = earlier_with_more_keys(catalog, latest)?;
-    Some(format!(
-        "the latest backup has no keys, but {earlier} has {keys}. Restore it with `--id {earlier}` (docs/start/any-etcd.md), then create a backup. To accept the empty cluster, move the files of the backups before epoch {} out of this location",
-        latest.id.epoch
-    ))
+/// Decrypts the files of `--include`.
+fn check_included(catalog: &Catalog, id: BackupId, report: &mut DrillReport) {
+    let Some(manifest) = catalog.route_of(id).map(|it| it.manifest) else { return };
+    report.problems.extend(included::Files::of(catalog, manifest).err().map(|it| it.text));
+    let list =
+        if manifest.included().is_some() { &mut report.problems } else { &mut report.warnings };
+    list.extend(included::shortfall(catalog, manifest));
 }
 
 fn check_kit(kit: &RebuildKit, keyring: &Keyring, report: &mut DrillReport) -> KitReport {

@@ -7,6 +7,7 @@ pub(crate) mod view;
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
+use base::{Clock as _, SystemClock};
 use client::{Client, ClientError, ClientOptions, Credential};
 use tls::{CertificateFiles, ClientSettings, ClientTls, Roots};
 use tonic::Code;
@@ -28,6 +29,8 @@ pub struct EndpointOptions {
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub login: Option<(String, Password)>,
+    /// Whether the environment tells etcdctl not to verify the server, which is never followed.
+    pub asks_to_skip_verification: bool,
     pub names: OptionNames,
 }
 
@@ -142,6 +145,28 @@ impl EndpointOptions {
             endpoints.clients.push(client);
         }
         Ok(endpoints)
+    }
+
+    /// Lines about likely causes of a failed connection or login, which etcd's errors do not name.
+    pub(crate) fn suspicions(&self) -> String {
+        let mut text = String::new();
+        let certificate =
+            self.cert.as_ref().and_then(|it| tls::authority::inspect(it).ok()?.into_iter().next());
+        if let Some(expired) = certificate.filter(|it| it.not_after < SystemClock.wall()) {
+            let date = tls::shown_time(expired.not_after);
+            text.push_str(&format!("\nThe client certificate expired at {date}. Renew it"));
+        }
+        if let Some((_, Password::File(file))) = &self.login
+            && file.is_file()
+            && std::fs::read_to_string(file)
+                .is_ok_and(|it| it.trim_end_matches(['\n', '\r']) != it.trim())
+        {
+            text.push_str("\nThe password file starts or ends with white space, which counts as part of the password");
+        }
+        if self.asks_to_skip_verification {
+            text.push_str("\nETCDCTL_INSECURE_SKIP_TLS_VERIFY is not supported. Pass the server's CA to --cacert, and use an address that its certificate names");
+        }
+        text
     }
 
     pub(crate) fn without_login(&self) -> Self {

@@ -27,7 +27,10 @@ use wire::agentpb::{
     HelloRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
 };
 
-pub use self::{admission::last_recovery, prefix::restore_by_endpoints};
+pub use self::{
+    admission::last_recovery,
+    prefix::{restore_by_endpoints, selection::KeySelection},
+};
 use self::{
     admission::{may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
@@ -39,7 +42,6 @@ use self::{
 use crate::{
     catalog::{
         discover::{self, BackupSource, ClusterBackups, Listing},
-        key_text::Prefix,
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
@@ -62,8 +64,8 @@ pub struct RestoreRequest {
     pub selector: RestorePointSelector,
     /// Restore from this snapshot or data directory instead of a backup.
     pub from_snapshot: Option<PathBuf>,
-    /// Write only the keys with this prefix back into the running cluster.
-    pub prefix: Option<Prefix>,
+    /// Write only these keys back into the running cluster.
+    pub prefix: Option<KeySelection>,
     /// With `prefix`: also replace keys that have changed since.
     pub overwrite: bool,
     /// Accept a `from_snapshot` file without a correct checksum, such as a copy of member/snap/db.

@@ -2,6 +2,9 @@
 
 pub mod create;
 mod destination;
+mod epoch;
 pub mod export;
 pub mod health;
+mod retry;
+pub mod service;
 pub mod snapshot;

@@ -69,6 +69,24 @@ echo "BACKUP_ARGS=--endpoints http://127.0.0.1:2379 --to $backups --keep-last 2"
 mount -o remount,size=4g "$work"
 run systemctl start etcd-manager-backup.service
 run etcd-manager backup verify --from $backups --max-age 1h
+back_up() {
+    echo "BACKUP_ARGS=--endpoints http://127.0.0.1:2379 $*" >"$work/root$etc/backup.env"
+    inside systemctl reset-failed
+    inside systemctl start etcd-manager-backup.service >"$work/said" 2>&1
+}
+logged() { inside journalctl -u etcd-manager-backup --grep "$1"; }
+! back_up --to /var/tmp/backups || failed "the service accepts its private directory"
+! back_up --to /var/backups/etcd || failed "the service leaves its sandbox"
+seen "the backup service explains its sandbox" logged DynamicUser=no
+run install -m 600 -o nobody /etc/hosts /etc/token
+include="--to $backups --include /etc/token --recipient $(inside etcd-manager backup keygen /root/backup.key 2>/dev/null)"
+! back_up "$include" || failed "the service reads another user's file by default"
+mkdir "$work/root/etc/systemd/system/etcd-manager-backup.service.d"
+for setting in AmbientCapabilities=CAP_DAC_READ_SEARCH User=root; do
+    printf '[Service]\n%s\n' $setting >"$work/root/etc/systemd/system/etcd-manager-backup.service.d/read.conf"
+    run systemctl daemon-reload
+    back_up "$include" || failed "the service cannot read a key with $setting"
+done
 run systemctl enable --now etcd-manager-backup.timer
 echo "ok: the backup service stores a verified backup"
 expect 0 stop; none || failed "a node is left after stop"

@@ -114,7 +114,7 @@ fn unsound(members: &[MemberReport]) -> Option<Problem> {
             unsound.join(", ")
         );
         Problem::of_cluster(ProblemCode::UnsoundVersion, text)
-            .advising("upgrade to 3.5.3 or later (https://github.com/etcd-io/etcd/pull/13908)")
+            .advising("upgrade to the latest patch release of 3.5 (docs/reference/etcd-faults.md)")
     })
 }
 

@@ -6,6 +6,7 @@ use crate::id::BackupId;
 
 pub(super) const MANIFEST: &str = ".json";
 pub(super) const VERIFIED: &str = ".verified.json";
+pub(super) const INCLUDED: &str = ".files.tar.age";
 /// Marks an unfinished file. The name of the writing host follows.
 pub(super) const PART: &str = ".part-";
 /// The number of UUID digits that distinguish clusters with the same name.
@@ -41,6 +42,7 @@ pub(crate) fn id_of(name: &str) -> Option<BackupId> {
         || ending == "verified.json"
         || ending == "db.zst"
         || ending == "db.zst.age"
+        || ending == "files.tar.age"
         || ending.starts_with("db.zst.part-");
     id.parse().ok().filter(|_| is_known)
 }

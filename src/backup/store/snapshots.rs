@@ -13,10 +13,13 @@ use super::{
     names::{MANIFEST, PART, VERIFIED, id_of},
 };
 use crate::{
+    delta::Position,
     id::BackupId,
     keyring::ENCRYPTED,
     manifest::{Manifest, PACKED, SCHEMA, SCHEMA_ENCRYPTED, SCHEMA_V2},
-    packing::{Sequential, pack, unpack},
+    packing::{Sequential, check_stored, pack, unpack},
+    scratch::Scratch,
+    snapshot::has_writes,
 };
 
 /// Files left by a crash are deleted once they are this much older than the newest backup.
@@ -41,7 +44,11 @@ impl Store {
             let manifest = Manifest { schema, stored, recipients, ..draft };
             let written = Sequential::new(self.disk.open(&part, Open::Read)?);
             let written = self.meter.reading("reading back", manifest.stored.bytes, written);
-            unpack(written, &manifest, &self.keyring, None)?;
+            if self.keyring.encrypts() && self.keyring.public_keys().is_empty() {
+                check_stored(written, &manifest)?;
+            } else {
+                unpack(written, &manifest, &self.keyring, None)?;
+            }
             Ok(manifest)
         };
         let packed = packed();
@@ -114,6 +121,18 @@ impl Store {
     /// `InvalidData` if the backup is damaged.
     pub fn check(&self, manifest: &Manifest) -> io::Result<()> {
         unpack(self.snapshot_reader(manifest)?, manifest, &self.keyring, None)
+    }
+
+    /// Applies [`has_writes`] to a backup's snapshot.
+    pub fn has_writes(
+        &self,
+        manifest: &Manifest,
+        positions: &[Position],
+        scratch: &Scratch,
+    ) -> io::Result<Vec<Option<bool>>> {
+        let file = scratch.file()?;
+        unpack(self.snapshot_reader(manifest)?, manifest, &self.keyring, Some(&*file))?;
+        has_writes(file, positions)
     }
 
     /// Deletes a backup. The manifest goes first, so a crash cannot leave a backup without data.

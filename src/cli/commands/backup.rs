@@ -5,6 +5,7 @@ mod diff;
 mod drill;
 mod list;
 mod setup;
+mod unmanaged_export;
 mod usage;
 
 use std::{
@@ -23,11 +24,9 @@ use ops::{
         restore_point::{PointRequest, TimeRule, choose_and_read, fault_lines},
     },
     connect,
-    drill::earlier_with_more_keys,
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     reporter::{Output, Reporter},
-    unmanaged::export::{RestoreFacts, restore_commands},
 };
 use tonic::{Code, Status};
 use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
@@ -89,6 +88,9 @@ pub(crate) enum BackupVerb {
     ///
     /// `etcd-manager recover --from-snapshot`, `etcd-node restore` and `etcdutl snapshot restore`
     /// accept the file. `etcdutl` and earlier builds restore it without its API v2 keys.
+    ///
+    /// For an unmanaged cluster, also prints the restore commands, and writes the files of --include
+    /// to the new directory FILE.files.
     Export(Export),
     /// Delete backups that the retention rules do not keep
     ///
@@ -141,6 +143,10 @@ pub(crate) struct Export {
     /// Output file; must not exist
     #[arg(value_name = "FILE")]
     out: PathBuf,
+    /// For an unmanaged cluster: print the restore commands for these members and peer URLs
+    /// [default: those in the backup]
+    #[arg(long, value_name = "NAME=URL,...", value_parser = unmanaged_export::Members::parse)]
+    initial_cluster: Option<unmanaged_export::Members>,
     #[command(flatten)]
     selector: Parsed<RestorePointArgs>,
     #[command(flatten)]
@@ -281,8 +287,10 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         time: TimeRule::LastKnown,
         now,
     };
+    let members = export.initial_cluster.as_ref();
     let (point, ()) = choose_and_read(&backups, request, |point| {
         let (disk, revision, out) = (&*environment.disk, point.state.revision, &export.out);
+        unmanaged_export::check(point.manifest, out, members)?;
         let written = ui
             .quiet_step(&format!("Exporting revision {revision}"))
             .metered(&environment.meter, |_| {
@@ -306,22 +314,15 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         ui.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
     }
     let out = export.out.display();
-    if let Some(cluster) = &point.manifest.unmanaged {
-        // Standard output is a shell script.
-        let count = point.manifest.keys.map(|keys| format!(", keys: {keys}")).unwrap_or_default();
-        ui.error(&format!("exported backup {id} to {out}{count}"));
-        if let Some((earlier, keys)) = earlier_with_more_keys(&backups.catalog, point.manifest) {
-            ui.error(&format!("warning: a backup of an earlier epoch has more keys ({keys}). If the cluster has lost data, export that one with `--id {earlier}`"));
-        }
-        let backup::SnapshotUse { is_kubernetes, alarms } =
-            backup::SnapshotUse::read(&*environment.disk, &export.out)?;
-        let facts = RestoreFacts {
-            version: &cluster.version,
-            voters: &cluster.voters,
-            is_kubernetes,
-            alarms: &alarms,
-        };
-        ui.line(&restore_commands(facts, &out.to_string(), base::unix_ms(now)).join("\n"));
+    if point.manifest.unmanaged.is_some() {
+        unmanaged_export::finish(
+            &backups.catalog,
+            point.route(),
+            &export.out,
+            members,
+            environment,
+            ui,
+        )?;
     } else if revision == id.revision {
         ui.line(&format!("exported backup {id} to {out}"));
     } else {

@@ -115,6 +115,7 @@ impl Convert for SourceArgs {
             cert: self.from_cert,
             key: self.from_key,
             login: self.from_user.zip(self.from_password_file.map(Password::File)),
+            asks_to_skip_verification: false,
             names: OptionNames::FROM,
         }
     }

@@ -8,7 +8,7 @@ use ops::{
     environment::Environment,
     outcome::{Failure, Outcome, USAGE},
     reporter::Output,
-    restore::{RestoreRequest, restore, restore_by_endpoints},
+    restore::{KeySelection, RestoreRequest, restore, restore_by_endpoints},
 };
 
 use crate::{
@@ -38,12 +38,20 @@ struct RestoreArgs {
     from_snapshot: Option<PathBuf>,
     /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision, --id or
     /// --from-snapshot; with --endpoints, the default is the latest backup. Refuses a state that is not recorded exactly. Write a byte
-    /// as \xNN and a backslash as \\
+    /// as \xNN and a backslash as \\. Can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]
     #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost"])]
-    prefix: Option<Prefix>,
-    /// With --prefix: also replace keys that have changed since
-    #[arg(long, requires = "prefix", conflicts_with_all = ["no_backup", "again"])]
+    prefix: Vec<Prefix>,
+    /// Like --prefix, for one Kubernetes namespace with its custom resources
+    #[arg(long, value_name = "NAME")]
+    #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
+    #[arg(conflicts_with_all = ["v2_only", "unknown_lease_ttl", "trust_records", "skip_space_check"])]
+    namespace: Option<String>,
+    /// With --prefix or --namespace: list every key that differs, before anything is written
+    #[arg(long)]
+    keys: bool,
+    /// With --prefix or --namespace: also replace keys that have changed since
+    #[arg(long, conflicts_with_all = ["no_backup", "again"])]
     overwrite: bool,
     /// Accept a --from-snapshot file without a correct checksum, such as a copy of member/snap/db
     #[arg(long, requires = "from_snapshot")]
@@ -98,14 +106,26 @@ struct RestoreArgs {
     source: BackupSourceArgs,
 }
 
+impl RestoreArgs {
+    const fn is_partial(&self) -> bool {
+        !self.prefix.is_empty() || self.namespace.is_some()
+    }
+}
+
 impl Convert for RestoreArgs {
     type Target = RestoreRequest;
 
     fn convert(self) -> RestoreRequest {
+        let is_partial = self.is_partial();
+        let selection = KeySelection {
+            prefixes: self.prefix,
+            namespace: self.namespace,
+            lists_keys: self.keys,
+        };
         RestoreRequest {
             selector: self.selector.convert(),
             from_snapshot: self.from_snapshot,
-            prefix: self.prefix,
+            prefix: is_partial.then_some(selection),
             overwrite: self.overwrite,
             skip_hash_check: self.skip_hash_check,
             discard_v2_keys: self.discard_v2_keys,
@@ -132,11 +152,11 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let request = arguments.request.convert();
-    // clap drops `requires` if another option conflicts with --prefix.
-    if request.overwrite && request.prefix.is_none() {
-        return Err(Failure::new(USAGE, "--overwrite needs --prefix"));
+    let request = arguments.request;
+    if (request.overwrite || request.keys) && !request.is_partial() {
+        return Err(Failure::new(USAGE, "--keys or --overwrite needs --prefix or --namespace"));
     }
+    let request = request.convert();
     match arguments.endpoints.options(&request.source.agent_options.tls)? {
         Some(options) => Box::pin(restore_by_endpoints(&options, &request, environment, ui)).await,
         None => restore(&request, environment, ui).await,

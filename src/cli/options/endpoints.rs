@@ -72,6 +72,8 @@ impl EndpointArgs {
             cert,
             key,
             login: self.login()?,
+            asks_to_skip_verification: variable("ETCDCTL_INSECURE_SKIP_TLS_VERIFY")
+                .is_some_and(|it| !is_plain && it != "false" && it != "0"),
             names: OptionNames::ENDPOINTS,
         }))
     }

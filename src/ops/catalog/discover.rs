@@ -19,6 +19,7 @@ use wire::agentpb::{
     ListBackupsRequest, RecordDeltasRequest, StoreListing, agent_client::AgentClient,
 };
 
+use super::jobs;
 use crate::{
     connect::{
         self, offline,
@@ -121,14 +122,19 @@ impl Listing {
     }
 
     /// Requires all backups to be of one cluster.
-    pub(crate) fn only_cluster(self) -> Result<ClusterBackups, Failure> {
+    pub(crate) fn only_cluster(mut self) -> Result<ClusterBackups, Failure> {
         let mut names = BTreeMap::new();
         for ListedLocation { store, .. } in &self.sources {
             let choice =
                 if self.is_everywhere { store.directory_name().as_ref() } else { store.dir() };
             names.insert(store.directory_name(), choice.display().to_string());
         }
-        if names.len() > 1 {
+        if let Some(environment) =
+            self.environment.as_ref().filter(|_| jobs::are_unmanaged(&self.sources))
+        {
+            self.sources = jobs::only_cluster(self.sources, environment)
+                .map_err(|text| Failure::new(USAGE, text))?;
+        } else if names.len() > 1 {
             let names = names.into_values().collect::<Vec<_>>().join(", ");
             let text =
                 format!("found backups of several clusters; select one with --from: {names}");
@@ -430,8 +436,12 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<ListedLocation>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
         let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
-        let credentials =
-            Credentials::load(url, &**disk, self.credentials_file.as_deref(), variables);
+        let credentials = Credentials::load(
+            url,
+            &**disk,
+            self.credentials_file.as_deref(),
+            &variables.with_default_profile(),
+        );
         let bucket = credentials
             .and_then(|it| Bucket::open(url, &it))
             .map_err(|it| to_failure(it.to_string()))?;

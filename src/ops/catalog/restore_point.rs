@@ -12,7 +12,7 @@ use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 pub use self::refusal::fault_lines;
 use self::refusal::{FIND_REVISION, refuse, refuse_time};
 use crate::{
-    catalog::discover::ClusterBackups,
+    catalog::{discover::ClusterBackups, history, jobs},
     outcome::{Failure, USAGE},
 };
 
@@ -137,6 +137,9 @@ pub(crate) fn choose<'a>(
     let (catalog, selector) = (&backups.catalog, request.selector);
     let point = match (&selector.id, selector.at, selector.revision) {
         (Some(name), ..) => by_name(backups, name),
+        _ if catalog.sources().len() > 1 && jobs::are_unmanaged(catalog.sources()) => {
+            among_jobs(catalog, request)
+        }
         (_, Some(at), _) => by_time(backups, at, request),
         (.., Some(revision)) => {
             let epoch = catalog.epoch_of(revision).filter(|_| !catalog.routes().is_empty());
@@ -183,6 +186,34 @@ fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'
         return Err(refuse(catalog, format!("backup {id} has no usable copy{damage}"), id));
     };
     Ok(RestorePoint::new(catalog, route, None))
+}
+
+/// Selects among the backups of several jobs. They have no deltas, and their epochs are unrelated.
+fn among_jobs<'a>(
+    catalog: &'a Catalog,
+    request: PointRequest<'_>,
+) -> Result<RestorePoint<'a>, Failure> {
+    let selector = request.selector;
+    if selector.at.is_some() && request.time == TimeRule::Exact {
+        return Err(with_hint("the state between two backups is not known exactly"));
+    }
+    let is_wanted = |id: &BackupId| {
+        selector.revision.is_none_or(|it| it == id.revision)
+            && selector.at.is_none_or(|at| id.taken() <= at)
+    };
+    let last = catalog.recorded_states().filter(is_wanted).max_by_key(|id| history::by_time(*id));
+    let last = last.ok_or_else(|| with_hint("no backup has that state"))?;
+    let mut routes = catalog.routes();
+    routes.retain(|it| is_wanted(&it.state));
+    if !selector.accepts_loss && routes.iter().all(|it| it.state.revision != last.revision) {
+        return Err(refuse(catalog, format!("backup {last} has no usable copy"), last));
+    }
+    routes.retain(|it| it.is_verified || !request.needs_verified || !selector.is_latest());
+    let route = routes.into_iter().max_by_key(|it| history::by_time(it.state));
+    let route = route.ok_or_else(|| with_hint("no intact, verified backup was found"))?;
+    let note = (route.state != last)
+        .then(|| format!("a later backup, {last}, is damaged or not verified"));
+    Ok(RestorePoint::new(catalog, route, note))
 }
 
 fn exactly(

@@ -68,7 +68,7 @@ impl ClusterView {
         // An unhealthy member's list may be stale.
         view.answers.sort_by_key(|it| (it.members.is_err(), it.fault.is_some()));
         if view.answers.first().is_none_or(|it| it.members.is_err()) {
-            return Err(view.unreadable());
+            return Err(Failure::failed(view.unreadable().text + &options.suspicions()));
         }
         let conflicts = Conflicts::among(&view.answers).await;
         view.keep_largest_side(&conflicts);

@@ -17,6 +17,7 @@ use spec::StoreUrl;
 use crate::{
     catalog::{
         discover::{ClusterBackups, catalog_of},
+        jobs,
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose_and_read,
         },
@@ -78,6 +79,8 @@ pub enum SourceError {
     UnknownCluster { location: PathBuf, name: String, found: Vec<String> },
     #[error("found backups of several clusters; select one with --from: {}", .0.join(", "))]
     SeveralClusters(Vec<String>),
+    #[error("{0}")]
+    SeveralUnmanaged(String),
     #[error(
         "key file {} does not decrypt {object}: {cause}. Pass the cluster's offline key to --key-file",
         key_file.display()
@@ -124,6 +127,7 @@ impl From<SourceError> for Failure {
             | SourceError::NoKey(_)
             | SourceError::UnknownCluster { .. }
             | SourceError::SeveralClusters(_)
+            | SourceError::SeveralUnmanaged(_)
             | SourceError::WrongKey { .. } => USAGE,
             SourceError::Unreadable { .. }
             | SourceError::NoBackups(_)
@@ -175,6 +179,13 @@ impl RebuildSource {
                 listings.push(listed);
             }
         }
+        let mut of_other_jobs = Vec::new();
+        if jobs::are_unmanaged(&listings) {
+            listings =
+                jobs::only_cluster(listings, environment).map_err(SourceError::SeveralUnmanaged)?;
+            of_other_jobs = listings.split_off(1);
+            spans = listings.iter().filter_map(Span::of).collect();
+        }
         if spans.len() > 1 {
             spans.iter_mut().zip(&listings).for_each(|(span, listed)| span.add_kit(&listed.store));
         }
@@ -192,7 +203,7 @@ impl RebuildSource {
         }
         let store = listed.store.clone();
         let backups = ClusterBackups {
-            catalog: catalog_of(vec![listed], environment),
+            catalog: catalog_of([vec![listed], of_other_jobs].concat(), environment),
             clock_warnings: Vec::new(),
             of_other_clusters: listings,
             keep_deltas: None,
@@ -289,8 +300,7 @@ impl RebuildSource {
         let request = PointRequest { selector, needs_verified, time: TimeRule::LastKnown, now };
         let (mut point, ()) = choose_and_read(&self.backups, request, |point| Ok(read(point)?))?;
         if !needs_verified && point.manifest.unmanaged.is_some() {
-            point.note =
-                Some("the backup is unconfirmed: no second member confirmed its data".to_owned());
+            point.note = Some("the backup was stored unconfirmed or untested".to_owned());
         } else if !needs_verified {
             let revision = point.state.revision;
             point.note = Some(format!(
@@ -313,9 +323,14 @@ fn stores(
         return Ok((backup::all_stores_in(disk, &dir).map_err(unreadable)?, None));
     };
     let url = url.parse::<StoreUrl>().map_err(|why| SourceError::InvalidUrl(why.to_string()))?;
-    let bucket = Credentials::load(&url, &**disk, request.credentials_file, variables)
-        .and_then(|credentials| Bucket::open(&url, &credentials))
-        .map_err(|error| unreadable(io::Error::other(error.to_string())))?;
+    let bucket = Credentials::load(
+        &url,
+        &**disk,
+        request.credentials_file,
+        &variables.with_default_profile(),
+    )
+    .and_then(|credentials| Bucket::open(&url, &credentials))
+    .map_err(|error| unreadable(io::Error::other(error.to_string())))?;
     backup::stores_at(disk, &bucket).map_err(unreadable)
 }
 

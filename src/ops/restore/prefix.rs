@@ -3,9 +3,11 @@
 
 pub(crate) mod cluster;
 pub(crate) mod member;
+mod namespace;
 pub(crate) mod plan;
 mod preview;
 pub(crate) mod report;
+pub(super) mod selection;
 pub(crate) mod write;
 
 use std::{io, path::Path, time::Duration};
@@ -17,6 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::{
     cluster::{Cluster, Connection},
     report::{Ending, Origin, Report},
+    selection::KeySelection,
     write::Writer,
 };
 use super::RestoreRequest;
@@ -24,7 +27,8 @@ use crate::{
     audit::{Audited, exit_status},
     catalog::{
         discover,
-        key_text::{Prefix, escape},
+        key_text::escape,
+        loss,
         read_keys::{self, ExactState},
     },
     endpoints::EndpointOptions,
@@ -37,7 +41,7 @@ use crate::{
 const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) async fn restore(
-    prefix: &Prefix,
+    selection: &KeySelection,
     arguments: &RestoreRequest,
     environment: &Environment,
     reporter: &mut dyn Reporter,
@@ -45,14 +49,14 @@ pub(super) async fn restore(
     if arguments.selector.is_latest() && arguments.from_snapshot.is_none() {
         return Err(Failure::new(
             USAGE,
-            "--prefix needs --at, --revision, --id or --from-snapshot",
+            "--namespace or --prefix needs --at, --revision, --id or --from-snapshot",
         ));
     }
     let source = &arguments.source;
     let cluster = Cluster::connect(&source.spec_file, &source.agent_options, environment).await?;
     let (name, connection) = (cluster.spec.name.clone(), cluster.connection.clone());
     let target = Target { name, connection, managed: Some(cluster) };
-    Box::pin(restore_into(target, prefix, arguments, environment, reporter)).await
+    Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
 }
 
 /// Restores a prefix of a cluster that has no agents. The default state is the latest backup.
@@ -63,13 +67,13 @@ pub async fn restore_by_endpoints(
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
     let has_source = arguments.source.from.is_some() || arguments.from_snapshot.is_some();
-    let Some(prefix) = arguments.prefix.as_ref().filter(|_| has_source) else {
-        let text = "--endpoints needs --prefix, and --from or --from-snapshot. To restore a whole cluster, run `etcd-manager backup export FILE --from DIR` and the commands that it prints";
+    let Some(selection) = arguments.prefix.as_ref().filter(|_| has_source) else {
+        let text = "--endpoints needs --prefix or --namespace, and --from or --from-snapshot. To restore a whole cluster, run `etcd-manager backup export FILE --from DIR` and the commands that it prints";
         return Err(Failure::new(USAGE, text));
     };
     let connection = Box::pin(Connection::by_endpoints(options)).await?;
     let target = Target { name: format!("{:x}", connection.id), connection, managed: None };
-    Box::pin(restore_into(target, prefix, arguments, environment, reporter)).await
+    Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
 }
 
 /// The cluster that is written to.
@@ -97,18 +101,24 @@ impl Target {
 
 async fn restore_into(
     mut target: Target,
-    prefix: &Prefix,
+    selection: &KeySelection,
     arguments: &RestoreRequest,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
     let (keys, scratch, mut origin) = match &arguments.from_snapshot {
-        Some(path) => read_file(path, &target, prefix, arguments, environment, reporter)?,
-        None => Box::pin(read_backup(&target, prefix, arguments, environment, reporter)).await?,
+        Some(path) => read_file(path, &target, selection, arguments, environment, reporter)?,
+        None => Box::pin(read_backup(&target, selection, arguments, environment, reporter)).await?,
     };
-    let (summary, writes) =
-        preview::preview(keys, arguments.overwrite, &mut target.connection, &scratch, reporter)
-            .await?;
+    let (summary, writes, notes) = preview::preview(
+        keys,
+        selection,
+        arguments.overwrite,
+        &mut target.connection,
+        &scratch,
+        reporter,
+    )
+    .await?;
     if summary.keys() == 0 {
         let advice = match (origin.backup, &target.managed) {
             (None, _) => "use an earlier snapshot",
@@ -117,16 +127,17 @@ async fn restore_into(
         };
         let time = origin.at_ms.map(|it| format!(" ({})", read_keys::timestamp(it)));
         let text = format!(
-            "no key has the prefix {prefix} at revision {}{}; nothing was written. Check the prefix, or {advice}. --prefix does not restore keys of API v2.",
+            "no key has the {selection} at revision {}{}; nothing was written. Check the prefix, or {advice}. --prefix does not restore keys of API v2.",
             origin.revision,
             time.unwrap_or_default()
         );
         return Err(Failure::new(USAGE, text));
     }
+    origin.notes.extend(notes);
     if target.managed.is_none() {
         origin.notes.push(format!("The cluster's ID, {}, serves as its name.", target.name));
     }
-    report::print_plan(&origin, &summary, reporter);
+    report::print_plan(&origin, selection, &summary, reporter);
     if arguments.dry_run || summary.writes() == 0 {
         let ending = if summary.writes() == 0 { Ending::NothingToWrite } else { Ending::DryRun };
         return Ok(report::print_end(&Report::new(&summary), &ending, reporter));
@@ -137,7 +148,7 @@ async fn restore_into(
         cluster.admit(format!("restore a prefix from revision {}", origin.revision)).await?;
     }
     let overwrite = if arguments.overwrite { ", --overwrite" } else { "" };
-    let details = format!("revision {}{overwrite}, prefix {prefix}", origin.revision);
+    let details = format!("revision {}{overwrite}, {selection}", origin.revision);
     let agent = target.managed.map(|it| it.agent);
     let audited = Audited::start(agent, "restore-prefix", details, environment, reporter).await;
     let mut writer = Writer::new(target.connection, Report::new(&summary));
@@ -154,7 +165,7 @@ async fn restore_into(
 
 async fn read_backup(
     target: &Target,
-    prefix: &Prefix,
+    selection: &KeySelection,
     arguments: &RestoreRequest,
     environment: &Environment,
     reporter: &mut dyn Reporter,
@@ -164,14 +175,17 @@ async fn read_backup(
     let spec = target.managed.as_ref().map(|it| &it.spec);
     let scratch = read_keys::scratch(spec, state.bytes, environment)?;
     reporter.start_progress(arguments.output);
-    let keys = state.read(&prefix.0, &scratch, reporter)?;
-    Ok((keys, scratch, origin(prefix, &state, target)))
+    let keys = state.read(selection.common_prefix(), &scratch, reporter)?;
+    for warning in loss::warnings(&backups.catalog, state.route.manifest.id) {
+        reporter.note(&format!("warning: {warning}"));
+    }
+    Ok((keys, scratch, origin(selection, &state, target)))
 }
 
 fn read_file(
     path: &Path,
     target: &Target,
-    prefix: &Prefix,
+    selection: &KeySelection,
     arguments: &RestoreRequest,
     environment: &Environment,
     reporter: &mut dyn Reporter,
@@ -192,14 +206,17 @@ fn read_file(
     let (facts, file) =
         read_keys::open_snapshot(disk, path, &scratch, |_| arguments.skip_hash_check)
             .map_err(invalid)?;
-    let query = KeyQuery { revision: facts.revision, prefix: &prefix.0, scratch: &scratch };
+    let query =
+        KeyQuery { revision: facts.revision, prefix: selection.common_prefix(), scratch: &scratch };
     let mut progress = |records| reporter.update(&|| format!("{records} records"));
     let keys = backup::snapshot_keys(file, path, query, &mut progress).map_err(|error| {
         Failure::failed(format!("cannot read {name}: {}", base::ErrorChain(&error)))
     })?;
     let origin = Origin {
         cluster: target.name.clone(),
-        prefix: escape(&prefix.0),
+        prefix: escape(selection.common_prefix()),
+        prefixes: selection.prefixes.iter().map(|it| escape(&it.0)).collect(),
+        namespace: selection.namespace.clone(),
         epoch: None,
         revision: facts.revision,
         at_ms: None,
@@ -212,7 +229,7 @@ fn read_file(
     Ok((keys, scratch, origin))
 }
 
-fn origin(prefix: &Prefix, state: &ExactState<'_>, target: &Target) -> Origin {
+fn origin(selection: &KeySelection, state: &ExactState<'_>, target: &Target) -> Origin {
     let manifest = state.route.manifest;
     let mut notes: Vec<String> = state.note.iter().cloned().collect();
     let lineage = target.managed.as_ref().map(|it| &it.lineage);
@@ -235,7 +252,9 @@ fn origin(prefix: &Prefix, state: &ExactState<'_>, target: &Target) -> Origin {
     }
     Origin {
         cluster: target.name.clone(),
-        prefix: escape(&prefix.0),
+        prefix: escape(selection.common_prefix()),
+        prefixes: selection.prefixes.iter().map(|it| escape(&it.0)).collect(),
+        namespace: selection.namespace.clone(),
         epoch: Some(state.epoch),
         revision: state.revision,
         at_ms: state.at_ms,

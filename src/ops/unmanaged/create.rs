@@ -1,25 +1,27 @@
 //! `backup create --endpoints`: takes a snapshot, restores it as a test, stores it, and only then prunes.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use backup::{BackupId, Keyring, Manifest, Store, Verified};
+use backup::{
+    BackupId, JobRecord, KeySample, Keyring, LiveKeys, Manifest, Scratch, SnapshotUse, Verified,
+};
 use base::VerificationLevel;
-use disk::Disk;
+use disk::{Disk, Open};
 use serde::Serialize;
 use spec::Retention;
 
 use super::{
-    destination::{WriterState, prune, unusable},
+    destination::{Destination, WriterState},
+    epoch::Earlier,
+    service::Runner,
     snapshot::take,
 };
 use crate::{
+    catalog::{included::Files, loss},
     drill,
     endpoints::EndpointOptions,
     environment::Environment,
-    outcome::{Failure, REFUSED, USAGE},
+    outcome::{Failure, USAGE},
     private_dir,
 };
 
@@ -30,8 +32,14 @@ pub struct CreateRequest {
     pub to: PathBuf,
     /// The cluster's name in the backups. It must be valid as a file name.
     pub name: String,
+    /// Identifies the job in place of `state_dir` and `keep`. It must be valid as a file name.
+    pub job: Option<String>,
+    pub runner: Runner,
     pub state_dir: PathBuf,
     pub key_file: Option<PathBuf>,
+    /// Public keys.
+    pub recipients: Vec<String>,
+    pub include: Vec<PathBuf>,
     pub credentials_file: Option<PathBuf>,
     /// `None` prunes nothing.
     pub keep: Option<Retention>,
@@ -42,19 +50,28 @@ pub struct CreateRequest {
 pub struct Created {
     pub id: BackupId,
     pub location: String,
-    pub keys: u64,
+    /// `None` only for an untested backup.
+    pub keys: Option<u64>,
+    pub included_files: usize,
     pub bytes: u64,
     pub encrypted: bool,
-    /// `None` if the backup passed its test restore, but no second member confirmed it.
+    /// `None` if the backup is untested, or if no second member confirmed it.
     pub verification_level: Option<VerificationLevel>,
-    /// Whether the backup does not continue the previous one, so that data may have been lost.
+    /// Whether the backup does not continue the previous one.
     pub starts_epoch: bool,
     pub pruned: Vec<BackupId>,
     pub warnings: Vec<String>,
+    /// The reasons why the run fails although the backup is stored.
+    pub problems: Vec<String>,
 }
 
 pub async fn create(request: CreateRequest, environment: &Environment) -> Result<Created, Failure> {
-    let writer = WriterState::lock(&*environment.disk, &request.state_dir, &request.name)?;
+    let writer = WriterState::lock(
+        &*environment.disk,
+        &request.state_dir,
+        &request.name,
+        request.job.as_deref(),
+    )?;
     let writer = std::sync::Arc::new(writer);
     // The lock must also cover the removal of the temporary files.
     let shared = writer.clone();
@@ -72,112 +89,184 @@ fn run(
 ) -> Result<Created, Failure> {
     let disk = &*environment.disk;
     let keyring = keyring(request, disk)?;
-    let store = writer.store(&request.to, request.credentials_file.as_deref(), environment)?;
-    let store = store.with_keyring(keyring);
-    let failed = |error: io::Error| unusable(store.dir(), &error);
-    let last = store.list_ids().map_err(failed)?.pop_last();
-    let previous = previous(&store, writer)?.filter(|it| Some(it.id) == last);
+    let (to, credentials) = (&request.to, request.credentials_file.as_deref());
+    let mut destination =
+        Destination::open(writer, to, credentials, keyring.clone(), request.runner, environment)?;
+    let earlier = destination.earlier()?;
 
     let snapshot = scratch.join("snapshot.db");
     let (draft, mut warnings) = take(&request.endpoints, &snapshot, environment)?;
-    backup::require_free_space(disk, scratch, base::limits::rebuild_bytes(draft.snapshot.bytes))
-        .map_err(|error| {
-            Failure::failed(format!(
-                "cannot test the snapshot: {error}. Free some space, or move --state-dir"
-            ))
-        })?;
-    let restored = drill::test_restore(&snapshot, draft.id.revision, scratch, environment)?;
-    let (keys, hash_compared) = drill::compare(&draft, draft.id.revision, restored)?;
-    let (cluster, uuid) = (writer.name.clone(), writer.uuid.clone());
-    let mut draft = Manifest { cluster, uuid, keys: Some(keys), ..draft };
-
-    warnings.extend(plaintext_warning(request, previous.as_ref()));
-    if let Some(last) = last {
-        let cause = discontinuity(previous.as_ref(), &draft, disk, &snapshot)?;
-        draft.id.epoch = last.epoch + u64::from(cause.is_some());
-        if draft.id <= last {
-            draft.id.at_s = last.at_s + 1;
-        }
-        warnings.extend(cause.map(|cause| format!(
-            "this backup does not continue {last}: {cause}. It starts epoch {}, and the earlier backups are kept until you delete them",
-            draft.id.epoch
+    let mut draft = Manifest { cluster: writer.name.clone(), uuid: writer.uuid.clone(), ..draft };
+    let (mut job, mut problems) = (job_record(request), Vec::new());
+    let level = test(&snapshot, &mut draft, &mut job, scratch, environment).map_err(|failure| {
+        problems.push(format!("the backup is stored, but could not be tested, so nothing was pruned. `etcd-manager backup export` can return it. The cause: {}", failure.text));
+    });
+    let level = level.ok().filter(|_| draft.confirmed_by.as_ref().is_some_and(|it| !it.is_empty()));
+    let archive = include(request, &keyring, &mut job, &mut problems)?;
+    warnings.extend(setup_warnings(request, &job, &earlier, &destination));
+    if let Some(cluster) = &mut draft.unmanaged {
+        cluster.job = Some(job);
+    }
+    let position = earlier.previous().and_then(Manifest::position);
+    let has_writes =
+        backup::has_writes(disk.open(&snapshot, Open::Read)?, position.as_slice())?.pop();
+    let cause = earlier.number(&mut draft, has_writes.flatten());
+    if let Some((cause, last)) = cause.zip(earlier.last) {
+        let (reason, epoch) = (loss::describe(cause), draft.id.epoch);
+        warnings.push(format!("this backup does not continue {last}: {reason}. It starts epoch {epoch}, and the earlier backups are kept until you delete them"));
+        problems.extend(loss::is_loss(cause).then(|| format!(
+            "the backup is stored, but the cluster may have lost data. If it has, restore with `--id {last}` (docs/start/any-etcd.md). `backup verify --from` fails until you accept the new state"
         )));
     }
-    let manifest = writer.put(&store, &snapshot, draft, scratch, environment).map_err(failed)?;
-    let (id, location) = (manifest.id, store.dir().display().to_string());
-    let level = if hash_compared { VerificationLevel::Data } else { VerificationLevel::Checksums };
-    let is_confirmed = manifest.confirmed_by.is_some_and(|others| !others.is_empty());
-    if is_confirmed {
-        let result = Verified { level, ..Verified::new(base::unix_ms(environment.clock.wall())) };
-        store.note_verified(id, &result).map_err(failed)?;
-    }
-    let pruned = request.keep.as_ref().map(|rules| prune(&store, id, rules)).transpose();
-    let pruned = pruned.map_err(|error| {
-        let warnings: String = warnings.iter().map(|it| format!("warning: {it}\n")).collect();
-        Failure::failed(format!("{warnings}backup {id} is stored, but {location} cannot be pruned: {error}. Allow deletion there, or remove the --keep options"))
-    })?;
+
+    let now_ms = base::unix_ms(environment.clock.wall());
+    let verified = level.map(|level| Verified { level, ..Verified::new(now_ms) });
+    let manifest =
+        destination.put(&snapshot, draft, archive.as_deref(), verified.as_ref(), environment);
+    let manifest = manifest.map_err(|error| destination.failure(&error))?;
+    let (id, location) = (manifest.id, destination.store.dir().display().to_string());
+    let rules = request.keep.as_ref().filter(|_| problems.is_empty());
+    let pruned = rules.map(|rules| destination.prune(&manifest, rules)).transpose().unwrap_or_else(|error| {
+        problems.push(format!("backup {id} is stored, but {location} cannot be pruned: {error}. Allow deletion there, or remove the --keep options"));
+        None
+    });
     Ok(Created {
         id,
         location,
-        keys,
+        keys: manifest.keys,
+        included_files: manifest.included().map_or(0, |it| it.count),
         bytes: manifest.stored.bytes,
         encrypted: !manifest.recipients.is_empty(),
-        verification_level: is_confirmed.then_some(level),
-        starts_epoch: last.is_some_and(|last| last.epoch != id.epoch),
+        verification_level: level,
+        starts_epoch: cause.is_some(),
         pruned: pruned.unwrap_or_default(),
         warnings,
+        problems,
     })
 }
 
 fn keyring(request: &CreateRequest, disk: &dyn Disk) -> Result<Keyring, Failure> {
-    let Some(file) = request.key_file.as_deref() else { return Ok(Keyring::default()) };
-    Keyring::load(disk, file, &[]).map_err(|error| {
-        let text = format!("{error}. Pass a file from `etcd-manager backup keygen` to --key-file");
-        Failure::new(USAGE, text)
-    })
-}
-
-fn plaintext_warning(request: &CreateRequest, previous: Option<&Manifest>) -> Option<String> {
-    let id = previous.filter(|it| request.key_file.is_none() && !it.recipients.is_empty())?.id;
-    Some(format!(
-        "this backup is not encrypted, but {id} is. If that is a mistake, delete this backup's files and pass --key-file"
-    ))
-}
-
-/// The latest readable manifest. Refuses a subdirectory with the backups of another writer.
-fn previous(store: &Store, writer: &WriterState) -> Result<Option<Manifest>, Failure> {
-    let backups = store.list().map_err(|error| unusable(store.dir(), &error))?;
-    let mut manifests = backups.iter().filter_map(|it| it.manifest.as_ref().ok());
-    if manifests.clone().any(|it| it.unmanaged.is_none() || it.uuid != writer.uuid) {
-        let text = format!(
-            "{} has the backups of an agent or another writer. Use another --name",
-            store.dir().display()
-        );
-        return Err(Failure::new(REFUSED, text));
-    }
-    Ok(manifests.next().cloned())
-}
-
-/// Why a new backup must not displace the earlier ones. The cluster ID does not suffice, because
-/// the same URLs and token produce it again.
-fn discontinuity(
-    previous: Option<&Manifest>,
-    new: &Manifest,
-    disk: &dyn Disk,
-    snapshot: &Path,
-) -> io::Result<Option<&'static str>> {
-    let Some((previous, position)) = previous.and_then(|it| Some((it, it.position()?))) else {
-        return Ok(Some("that backup cannot be read"));
+    let keyring = match &request.key_file {
+        Some(file) => Keyring::load(disk, file, &request.recipients).map_err(|error| {
+            let text = format!("{error}. Pass a file from `etcd-manager backup keygen` to --key-file, or its public key to --recipient");
+            Failure::new(USAGE, text)
+        })?,
+        None => Keyring::for_recipients(&request.recipients),
     };
-    let id = |manifest: &Manifest| manifest.unmanaged.as_ref().map(|it| it.id);
-    Ok(if id(previous) != id(new) {
-        Some("the cluster ID differs (each cluster needs its own --name)")
-    } else if new.id.revision < position.revision || backup::contradicts(disk, snapshot, position)?
+    // The text may be a private key, which must not reach a log.
+    if request.recipients.iter().any(|it| !it.starts_with("age1")) {
+        return Err(Failure::new(
+            USAGE,
+            "--recipient takes the public key (age1…) that `etcd-manager backup keygen` prints",
+        ));
+    }
+    keyring.check().map_err(|error| Failure::new(USAGE, format!("--recipient: {error}")))?;
+    if keyring.recipients().is_empty() && !request.include.is_empty() {
+        return Err(Failure::new(
+            USAGE,
+            "--include stores files only encrypted. Run `etcd-manager backup keygen FILE`, and pass the public key to --recipient",
+        ));
+    }
+    Ok(keyring)
+}
+
+fn job_record(request: &CreateRequest) -> JobRecord {
+    let rules = request.keep.iter().flat_map(|it| {
+        [
+            ("last", it.last),
+            ("hourly", it.hourly),
+            ("daily", it.daily),
+            ("weekly", it.weekly),
+            ("monthly", it.monthly),
+        ]
+    });
+    let options = rules.filter(|it| it.1 > 0).map(|(name, count)| format!("--keep-{name} {count}"));
+    JobRecord {
+        version: JobRecord::VERSION,
+        owner: request.job.clone().unwrap_or_else(|| Vec::from_iter(options).join(" ")),
+        host: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
+        endpoints: request.endpoints.urls.clone(),
+        ..JobRecord::default()
+    }
+}
+
+/// Reads the snapshot's keys and restores it. `draft` and `job` keep the findings up to an error.
+fn test(
+    snapshot: &Path,
+    draft: &mut Manifest,
+    job: &mut JobRecord,
+    scratch: &Path,
+    environment: &Environment,
+) -> Result<VerificationLevel, Failure> {
+    let (disk, revision) = (&*environment.disk, draft.id.revision);
+    job.is_kubernetes = SnapshotUse::read(disk, snapshot)?.is_kubernetes;
+    let sorting =
+        Scratch::new(std::sync::Arc::new(environment.watched_disk()), scratch.to_owned())?;
+    job.sample = Some(KeySample::of(LiveKeys::of(disk, snapshot, sorting)?)?);
+    backup::check_storage_version(disk, snapshot)?;
+    backup::require_free_space(disk, scratch, base::limits::rebuild_bytes(draft.snapshot.bytes))
+        .map_err(|error| {
+            Failure::failed(format!("{error}. Free some space, or move --state-dir"))
+        })?;
+    let restored = drill::test_restore(snapshot, revision, scratch, environment)?;
+    let (keys, hash_compared) = drill::compare(draft, revision, restored)?;
+    draft.keys = Some(keys);
+    Ok(if hash_compared { VerificationLevel::Data } else { VerificationLevel::Checksums })
+}
+
+/// The encrypted archive of `--include`. An unreadable path does not cost the snapshot.
+fn include(
+    request: &CreateRequest,
+    keyring: &Keyring,
+    job: &mut JobRecord,
+    problems: &mut Vec<String>,
+) -> Result<Option<Vec<u8>>, Failure> {
+    if request.include.is_empty() {
+        return Ok(None);
+    }
+    let (files, errors) = Files::collect(&request.include);
+    for error in &errors {
+        let advice = request.runner.read_advice(error);
+        let advice = advice.as_deref().unwrap_or("Check the path and this user's access to it");
+        problems.push(format!("the backup is stored without one path of --include, so nothing was pruned: {error}. {advice}"));
+    }
+    let (archive, description) = files.pack(keyring, errors.is_empty())?;
+    job.files = Some(description);
+    Ok(Some(archive))
+}
+
+/// Warnings about a job's options. Each appears only in the first run to which it applies.
+fn setup_warnings(
+    request: &CreateRequest,
+    job: &JobRecord,
+    earlier: &Earlier,
+    destination: &Destination<'_>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(Manifest { id, .. }) = earlier.previous().filter(|it| !it.recipients.is_empty())
+        && destination.store.keyring().recipients().is_empty()
     {
-        Some("the cluster was restored or created again")
-    } else if new.keys.map(|keys| keys.saturating_mul(2)) < previous.keys {
-        Some("more than half of the keys are gone")
-    } else {
-        None
-    })
+        warnings.push(format!("this backup is not encrypted, but {id} is. If that is a mistake, delete this backup's files and pass --key-file or --recipient"));
+    }
+    let jobs = || earlier.manifests.iter().filter_map(Manifest::job);
+    let previous = jobs().find(|it| it.owner == job.owner);
+    let lacks_files = |it: &JobRecord| it.is_kubernetes && it.files.is_none();
+    if lacks_files(job) && !previous.is_some_and(lacks_files) {
+        warnings.push("Kubernetes cannot return from this backup alone: it also needs its certificates and encryption configuration, or the token of k3s. Add them with --include (docs/guides/backup/recipes.md)".to_owned());
+    }
+    if let Some(other) = jobs()
+        .find(|it| !it.owner.is_empty())
+        .filter(|_| previous.is_none() && request.keep.is_some())
+    {
+        warnings.push(format!("the backups made with `{}` belong to another job, and this one does not prune them. If that job no longer runs, delete their files", other.owner.escape_debug()));
+    }
+    if earlier.last.is_none() && destination.siblings > 0 {
+        let advice = if request.job.is_some() {
+            ""
+        } else {
+            ". If --state-dir does not last between runs, pass --job NAME"
+        };
+        warnings.push(format!("this job starts a new subdirectory. It neither prunes the other backups named {:?}, nor compares with them{advice}", request.name));
+    }
+    warnings
 }

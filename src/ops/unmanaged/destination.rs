@@ -5,17 +5,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::{BackupId, Manifest, Store, Uploader};
-use bucket::{Bucket, Credentials};
+use backup::{Backup, BackupId, Keyring, Manifest, Store, Uploader, Verified};
+use bucket::{Bucket, Credentials, StoreError};
 use disk::{Disk, DiskLock};
+use sha2::{Digest as _, Sha256};
 use spec::{Retention, StoreUrl};
 
+use super::{epoch::Earlier, retry::Retries, service::Runner};
 use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED, TAKEN, USAGE},
 };
 
-/// A locked state directory. Its UUID names the subdirectory, so that no two writers prune each
+/// A locked state directory. The UUID names the subdirectory, so that no two writers prune each
 /// other's backups.
 pub(super) struct WriterState {
     pub(super) name: String,
@@ -26,23 +28,35 @@ pub(super) struct WriterState {
 }
 
 impl WriterState {
-    pub(super) fn lock(disk: &dyn Disk, parent: &Path, name: &str) -> Result<Self, Failure> {
-        let dir = parent.join(format!("writer-{name}"));
-        Self::open(disk, &dir, name).map_err(|error| {
+    pub(super) fn lock(
+        disk: &dyn Disk,
+        parent: &Path,
+        name: &str,
+        job: Option<&str>,
+    ) -> Result<Self, Failure> {
+        let suffix = job.map(|job| format!(".{job}")).unwrap_or_default();
+        let dir = parent.join(format!("writer-{name}{suffix}"));
+        Self::open(disk, &dir, name, job).map_err(|error| {
             let dir = dir.display();
             match error.kind() {
-                io::ErrorKind::WouldBlock => Failure::new(TAKEN, format!("another backup is using {dir}. Wait until it has finished")),
-                _ => Failure::failed(format!("cannot use {dir}: {error}. Pass a writable, persistent directory to --state-dir")),
+                io::ErrorKind::WouldBlock => Failure::new(
+                    TAKEN,
+                    format!("another backup is using {dir}. Wait until it has finished"),
+                ),
+                _ => Failure::failed(format!(
+                    "cannot use {dir}: {error}. Pass a writable directory to --state-dir"
+                )),
             }
         })
     }
 
-    fn open(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<Self> {
+    fn open(disk: &dyn Disk, dir: &Path, name: &str, job: Option<&str>) -> io::Result<Self> {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join("lock"))?;
         let (file, scratch) = (dir.join("uuid"), dir.join("scratch"));
         if !disk.exists(&file)? {
-            disk::replace(disk, &file, format!("{}\n", uuid::Uuid::new_v4()).as_bytes())?;
+            let uuid = job.map_or_else(uuid::Uuid::new_v4, uuid_of_job);
+            disk::replace(disk, &file, format!("{uuid}\n").as_bytes())?;
         }
         let uuid = uuid::Uuid::try_parse_ascii(disk::read(disk, &file)?.trim_ascii());
         let uuid =
@@ -53,106 +67,168 @@ impl WriterState {
         let (name, checkpoint) = (name.to_owned(), dir.join("upload.json"));
         Ok(Self { name, uuid: uuid.to_string(), scratch, checkpoint, _lock: lock })
     }
+}
 
-    /// This writer's subdirectory of `to`.
-    pub(super) fn store(
-        &self,
+/// Part of the stored format: a job must find its subdirectory without any state.
+fn uuid_of_job(job: &str) -> uuid::Uuid {
+    let hash = Sha256::digest(job);
+    uuid::Uuid::from_bytes(std::array::from_fn(|at| hash[at]))
+}
+
+/// A writer's subdirectory. Calls to an object store are retried.
+pub(super) struct Destination<'a> {
+    pub(super) store: Store,
+    /// The number of other writers' subdirectories with the same cluster name.
+    pub(super) siblings: usize,
+    writer: &'a WriterState,
+    runner: Runner,
+    retries: Retries,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn open(
+        writer: &'a WriterState,
         to: &Path,
         credentials_file: Option<&Path>,
+        keyring: Keyring,
+        runner: Runner,
         environment: &Environment,
-    ) -> Result<Store, Failure> {
-        let Environment { disk, variables, .. } = environment;
+    ) -> Result<Self, Failure> {
+        let Environment { disk, variables, meter, .. } = environment;
+        let (WriterState { name, uuid, .. }, mut retries) = (writer, Retries::new(meter));
         let (store, root, found) =
             if let Some(url) = to.to_str().filter(|to| StoreUrl::is_meant(to)) {
                 let url = url
                     .parse::<StoreUrl>()
                     .map_err(|why| Failure::new(USAGE, format!("--to: {why}")))?;
-                let bucket = Credentials::load(&url, &**disk, credentials_file, variables)
-                    .and_then(|credentials| Bucket::open(&url, &credentials))
-                    .map_err(|error| Failure::failed(format!("{url}: {error}")))?;
-                let found = backup::stores_at(disk, &bucket).map(|it| it.0);
-                (
-                    Store::remote(disk.clone(), &bucket, &self.name, &self.uuid),
-                    PathBuf::from(url.to_string()),
-                    found,
+                let bucket = Credentials::load(
+                    &url,
+                    &**disk,
+                    credentials_file,
+                    &variables.with_default_profile(),
                 )
+                .and_then(|credentials| Bucket::open(&url, &credentials))
+                .map_err(|error| Failure::failed(format!("{url}: {error}")))?;
+                let found = retries.run(|| backup::stores_at(disk, &bucket)).map(|it| it.0);
+                (Store::remote(disk.clone(), &bucket, name, uuid), url.to_string().into(), found)
             } else {
                 let dir = std::path::absolute(to)?;
+                runner.require_lasting(&dir)?;
                 let found = disk.create_dir_all(&dir).and_then(|()| backup::stores_in(disk, &dir));
-                (Store::new(disk.clone(), &dir, &self.name, &self.uuid), dir, found)
+                (Store::new(disk.clone(), &dir, name, uuid), dir, found)
             };
-        if found.map_err(|error| unusable(&root, &error))?.iter().any(|it| it.dir() == root) {
+        let found = found.map_err(|error| unusable(&root, &error, runner))?;
+        if found.iter().any(|it| it.dir() == root) {
             let text = format!(
                 "{} is the subdirectory of one cluster's backups. Pass its parent to --to",
                 root.display()
             );
             return Err(Failure::new(REFUSED, text));
         }
-        Ok(store)
-    }
-
-    /// Stores a snapshot and reads it back. An upload is staged in `scratch`.
-    pub(super) fn put(
-        &self,
-        store: &Store,
-        snapshot: &Path,
-        draft: Manifest,
-        scratch: &Path,
-        environment: &Environment,
-    ) -> io::Result<Manifest> {
-        let store = &store.clone().with_meter(&environment.meter);
-        let staging = Store::new(environment.disk.clone(), scratch, &self.name, &self.uuid)
-            .with_keyring(store.keyring().clone())
-            .with_meter(&environment.meter);
-        let local = if store.is_local() { store } else { &staging };
-        // This removes the files of an earlier attempt, before the space check.
-        local.begin(draft.id, &self.name)?;
-        backup::require_free_space(&*environment.disk, local.dir(), draft.snapshot.bytes)?;
-        let id = local.put(snapshot, draft, &self.name)?.id;
-        if !store.is_local() {
-            let mut uploader = Uploader::new(store.clone(), None, self.checkpoint.clone());
-            upload(&mut uploader, local, id.at_s)?;
-        }
-        let stored = store.find(id)?.and_then(|it| it.whole().cloned());
-        stored.ok_or_else(|| {
-            io::Error::other("the backup is missing or incomplete after it was written")
+        let siblings = found.iter().filter(|it| it.is_named(name) && !it.is_of(name, uuid)).count();
+        Ok(Self {
+            store: store.with_keyring(keyring).with_meter(meter),
+            siblings,
+            writer,
+            runner,
+            retries,
         })
     }
-}
 
-/// Retries a part that times out, because each attempt allows a slow link more time.
-fn upload(uploader: &mut Uploader, from: &Store, now_s: u64) -> io::Result<()> {
-    const RETRIES_MAX: u32 = 4;
-    let mut retries = 0;
-    loop {
-        match uploader.step(std::slice::from_ref(from), now_s) {
-            Ok(step) if step.has_more => retries = 0,
-            Err(error)
-                if error.kind() == io::ErrorKind::TimedOut
-                    && uploader.is_sending()
-                    && retries < RETRIES_MAX =>
-            {
-                retries += 1;
-            }
-            last => return last.map(drop),
+    pub(super) fn failure(&self, error: &io::Error) -> Failure {
+        unusable(self.store.dir(), error, self.runner)
+    }
+
+    /// Refuses a subdirectory with the backups of another writer.
+    pub(super) fn earlier(&mut self) -> Result<Earlier, Failure> {
+        let listed =
+            self.retries.run(|| Ok((self.store.list_ids()?.pop_last(), self.store.list()?)));
+        let (last, backups) = listed.map_err(|error| self.failure(&error))?;
+        let manifests = Vec::from_iter(backups.into_iter().flat_map(|it| it.manifest));
+        if manifests.iter().any(|it| it.unmanaged.is_none() || it.uuid != self.writer.uuid) {
+            let text = format!(
+                "{} has the backups of an agent or another writer. Use another --name",
+                self.store.dir().display()
+            );
+            return Err(Failure::new(REFUSED, text));
         }
+        Ok(Earlier { last, manifests })
+    }
+
+    /// Stores a snapshot with its included files, and reads it back. An upload is staged next to
+    /// the snapshot.
+    pub(super) fn put(
+        &mut self,
+        snapshot: &Path,
+        draft: Manifest,
+        included: Option<&[u8]>,
+        verified: Option<&Verified>,
+        environment: &Environment,
+    ) -> io::Result<Manifest> {
+        let (store, retries, id) = (&self.store, &mut self.retries, draft.id);
+        let WriterState { name, uuid, checkpoint, .. } = self.writer;
+        let staging =
+            Store::new(environment.disk.clone(), &snapshot.with_file_name(""), name, uuid)
+                .with_keyring(store.keyring().clone())
+                .with_meter(&environment.meter);
+        let local = if store.is_local() { store } else { &staging };
+        // This removes the files of an earlier attempt, before the space check.
+        local.begin(id, name)?;
+        backup::require_free_space(&*environment.disk, local.dir(), draft.snapshot.bytes)?;
+        if let Some(archive) = included {
+            retries.run(|| store.put_included(id, archive))?;
+        }
+        local.put(snapshot, draft, name)?;
+        if !store.is_local() {
+            let mut uploader = Uploader::new(store.clone(), None, checkpoint.clone());
+            while retries.run(|| uploader.step(std::slice::from_ref(local), id.at_s))?.has_more {}
+        }
+        retries.run(|| {
+            let missing =
+                || io::Error::other("the backup is missing or incomplete after it was written");
+            let stored = store.find(id)?.ok_or_else(missing)?;
+            let manifest = stored.whole().ok_or_else(missing)?;
+            if let Some(result) = verified.filter(|_| stored.verified.is_none()) {
+                store.note_verified(id, result)?;
+            }
+            Ok(manifest.clone())
+        })
+    }
+
+    /// Applies the rules to the backups with the epoch and the owner of `new`, and to those of
+    /// release 1.1.0, which have no owner. Returns the deleted backups.
+    pub(super) fn prune(&mut self, new: &Manifest, rules: &Retention) -> io::Result<Vec<BackupId>> {
+        let (store, retries, owner) =
+            (&self.store, &mut self.retries, new.job().map(|it| &it.owner));
+        let mut own = retries.run(|| store.list())?;
+        own.retain(|it| {
+            it.whole().and_then(Manifest::job).is_none_or(|job| Some(&job.owner) == owner)
+        });
+        let expired = backup::expired_before(&own, new.id, rules);
+        for manifest in own.iter().filter_map(Backup::whole).filter(|it| expired.contains(&it.id)) {
+            retries.run(|| store.remove(manifest.id))?;
+            if manifest.included().is_some() {
+                retries.run(|| store.remove_included(manifest.id))?;
+            }
+        }
+        retries.run(|| store.clear())?;
+        Ok(expired)
     }
 }
 
-/// Applies the rules to the epoch of the new backup. Returns the deleted backups.
-pub(super) fn prune(store: &Store, new: BackupId, rules: &Retention) -> io::Result<Vec<BackupId>> {
-    let expired = backup::expired_before(&store.list()?, new, rules);
-    expired.iter().try_for_each(|id| store.remove(*id))?;
-    store.clear()?;
-    Ok(expired)
-}
-
-pub(super) fn unusable(location: &Path, error: &io::Error) -> Failure {
+fn unusable(location: &Path, error: &io::Error, runner: Runner) -> Failure {
+    let of_service = runner.write_advice(error);
     let advice = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "Free some space, for example by deleting old backups"
         }
-        _ => "Check --to and this user's access to it",
+        _ if StoreError::is_transient(error) => {
+            "All retries failed. Check the store, its endpoint and the network"
+        }
+        _ if StoreError::caused(error) => {
+            "Check --to, and the store's credentials, region and endpoint"
+        }
+        _ => of_service.as_deref().unwrap_or("Check --to and this user's access to it"),
     };
     Failure::failed(format!(
         "cannot store the backup in {}: {error}. Nothing was pruned. {advice}",

@@ -3,8 +3,7 @@
 use agent::layout::printable;
 use base::{shell::word, versions::Release};
 
-/// The amount by which the commands raise the revision, so that clients drop their caches.
-pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
+use crate::catalog::history::REVISION_BUMP;
 
 /// The facts about a snapshot that its restore depends on. [`backup::SnapshotUse`] reads the last
 /// two from the file.
@@ -20,7 +19,7 @@ pub struct RestoreFacts<'a> {
 }
 
 /// One command per voter, with instructions as shell comments. `now_ms` makes the cluster ID new,
-/// so that a forgotten member cannot join.
+/// so that a forgotten member cannot join. The raised revision makes clients drop their caches.
 pub fn restore_commands(facts: RestoreFacts<'_>, file: &str, now_ms: u64) -> Vec<String> {
     let (file, version) = (word(file), facts.version);
     let release = Release::parse(version).filter(|it| Release::KNOWN.contains(it));

@@ -133,6 +133,7 @@ async fn from_any<T>(
         );
     } else if sources.is_empty() {
         errors.push("Start or reconnect the missing members. `etcd-manager status --endpoints URLS --cluster` lists them".to_owned());
+        errors.push("`etcdctl snapshot save` needs no quorum, unless it must log in with a password. Its file may lack the latest writes".to_owned());
         return Err(Failure::failed(format!(
             "cannot take a snapshot: no voter that answered has a quorum\n{}",
             errors.join("\n")
@@ -215,7 +216,8 @@ async fn take_from(
     } else {
         votes.verdict(&node)?
     };
-    let cluster = UnmanagedCluster { id: view.id, version: source.status.version.clone(), voters };
+    let cluster =
+        UnmanagedCluster { id: view.id, version: source.status.version.clone(), voters, job: None };
     let manifest = Manifest {
         schema: 1,
         id: BackupId { epoch: 1, revision, at_s },

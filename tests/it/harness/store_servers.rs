@@ -63,6 +63,14 @@ impl SeaweedFs {
         send(method, &self.endpoint, path, rest)
     }
 
+    /// Creates a bucket with Object Lock and a default retention period.
+    pub(crate) fn create_locked_bucket(&self, name: &str) -> Result<()> {
+        self.send("PUT", &format!("/{name}"), "x-amz-bucket-object-lock-enabled: true\r\n\r\n")?;
+        let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        self.send("PUT", &format!("/{name}?object-lock"), &format!("Accept: */*\r\n\r\n{lock}"))
+            .map(drop)
+    }
+
     /// The lines of a credentials file for a user.
     pub(crate) fn credentials(&self, user: &str) -> String {
         format!(

@@ -120,6 +120,25 @@ fn created_by(managed: &Managed, command: &Value) -> Result<Value> {
     Ok(first(&lines, "end")?["created"]["count"].clone())
 }
 
+#[tokio::test]
+async fn soak_a_namespace_returns_without_its_neighbours() -> Result<()> {
+    let (managed, mut api) = start(Kind::Ours, 1, BACKUP)?;
+    for key in ["namespaces/shop", "secrets/shop/a", "example.com/widgets/shop/a"] {
+        api.put(&format!("/registry/{key}"), "x").await?;
+    }
+    let expected = keys(&mut api).await?;
+    let revision = api.put("/registry/secrets/shop-old/a", "x").await?;
+    ctl::ok(Version::V35, &managed.endpoints(), &["del", "/registry/", "--prefix"])?;
+    await_revision(&managed, revision)?;
+    let undo = format!("restore --revision {revision} --keys --confirm it --namespace");
+    run(&managed, &format!("{undo} sho"), 2)?;
+    let lines = json_lines(&managed, &format!("{undo} shop"), 0)?;
+    ensure!(lines.iter().filter(|it| it["action"] == "create").count() == 3, "{lines:?}");
+    ensure!(first(&lines, "plan")?["notes"].to_string().contains("/widgets.example.com"));
+    ensure_safety_eq!(keys(&mut api).await?, expected);
+    Ok(())
+}
+
 async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     let limits = "[defaults.flags]\nmax-txn-ops = 8\nmax-request-bytes = 8192\n";
     let (managed, mut api) = start(kind, 1, &format!("{limits}{BACKUP}"))?;

@@ -1,6 +1,7 @@
 //! Diagnosis, backups and undo by `--endpoints`, against stock etcd without agents.
 
 mod diagnosis;
+mod jobs;
 mod rescue;
 
 use std::{collections::BTreeMap, fs, os::unix::process::CommandExt as _, process::Command};
@@ -153,8 +154,7 @@ async fn nothing_is_pruned_after_a_failure_or_for_an_emptied_cluster() -> Result
     let mut cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
     let shell = Shell::new(&cluster)?;
     let create = format!("{CREATE} --to b --state-dir s --keep-last 1");
-    shell
-        .run(0, &format!("{FILL}; {CREATE} --to b --state-dir s; {CREATE} --to b --state-dir s"))?;
+    shell.run(0, &format!("{FILL}; {create}"))?;
     let checksums = || shell.run(0, "cksum b/*/*-e1-*");
     let before = checksums()?;
 
@@ -189,11 +189,14 @@ async fn nothing_is_pruned_after_a_failure_or_for_an_emptied_cluster() -> Result
 
     let verify = "etcd-manager backup verify --from b";
     shell.run(0, &create)?;
-    shell.says(1, verify, phrases::backup::EMPTIED)?;
+    let said = shell.says(1, verify, "`--accept-loss ")?;
+    let accept = said.rsplit('`').nth(1).context("the option")?;
     let listed = shell.says(0, "etcd-manager backup list --from b", "restorable: epoch 1")?;
     ensure!(!listed.contains("warning"), "{listed}");
-    shell.says(0, "etcd-manager backup export e.db --from b", "more keys (3)")?;
-    shell.run(0, &format!("mkdir old; mv b/*/*-e[123]-* old; {verify}"))?;
+    shell.says(0, "etcd-manager backup export e.db --from b", "-e3-")?;
+    shell.run(0, &format!("{verify} {accept}; {FILL}; {create}; {verify}"))?;
+    shell.run(1, &format!("etcdctl del /app/ --prefix; {create}"))?;
+    shell.says(1, &format!("{verify} {accept}"), phrases::backup::MAY_HAVE_LOST_DATA)?;
     Ok(())
 }
 
@@ -209,6 +212,8 @@ async fn keys_return_from_a_backup_a_snapshot_and_an_export() -> Result<()> {
         let said = shell.says(1, &format!("ETCDCTL_USER={login} {CREATE} --to b"), advice)?;
         ensure!(!said.contains("etcd runs"), "{said}");
     }
+    let padded = format!("echo 'secret ' >p; {CREATE} --to b --user root --password-file p");
+    shell.says(1, &padded, phrases::backup::PADDED_PASSWORD)?;
     shell.variables.insert("ETCDCTL_USER", "root:secret".to_owned());
     let expected = shell.run(0, READ)?;
     ensure!(shell.problems(0)? == json!([]));
@@ -279,10 +284,8 @@ fn like_kubeadm(kind: Kind) -> Result<(Cluster, Shell)> {
     let mut shell = Shell::new(&cluster)?;
     shell.run(0, CERTIFICATES)?;
     // The user may have no access to the build directory.
-    shell.run(
-        0,
-        &format!("cp $(type -P etcd-manager etcd-node etcdctl etcdutl) .; chown -R {NOBODY} ."),
-    )?;
+    shell
+        .run(0, &format!("cp $(type -P etcd-manager etcd-node etcdctl) .; chown -R {NOBODY} ."))?;
     let home = shell.home.path().display().to_string();
     shell.user = Some(NOBODY);
     shell.variables.insert("PATH", format!("{home}:/usr/bin:/bin"));
@@ -331,6 +334,17 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
         ensure!(shell.problems(0)? == json!([]), "{kind:?}");
 
         shell.says(0, "etcd-manager doctor --endpoints $URL --cluster", "certificates: other")?;
+
+        let skip = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY";
+        shell.says(1, &format!("ETCDCTL_CACERT= {skip}=true {CREATE} --to b"), skip)?;
+        shell.run(
+            0,
+            "openssl x509 -in client.crt -CA ca.crt -CAkey ca.key -days 0 -out expired.crt",
+        )?;
+        let expired = "etcd-manager backup usage --endpoints $URL --cert expired.crt";
+        wait::until_blocking(READY, "the expiry is named", || {
+            shell.says(1, expired, phrases::backup::CLIENT_EXPIRED)
+        })?;
 
         let store = format!("s3://backups/{kind:?} --credentials-file s3.env --key-file k");
         let create = format!("{CREATE} --to {store} --keep-last 1");

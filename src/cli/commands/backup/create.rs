@@ -8,7 +8,10 @@ use ops::{
     environment::Environment,
     outcome::{Failure, Outcome, USAGE},
     reporter::{Output, Reporter},
-    unmanaged::create::{CreateRequest, Created, create},
+    unmanaged::{
+        create::{CreateRequest, Created, create},
+        service::Runner,
+    },
 };
 use spec::Retention;
 
@@ -26,13 +29,24 @@ pub(super) struct DestinationArgs {
     /// The cluster's name in the backups [default: etcd]
     #[arg(long, value_name = "NAME", value_parser = cluster_name, help_heading = UNMANAGED)]
     name: Option<String>,
-    /// Persistent directory for this writer's identity and the test restore [default:
+    /// A name for this schedule, with which it finds and prunes its own backups [default: the state
+    /// directory and the --keep options identify it]
+    #[arg(long, value_name = "NAME", value_parser = cluster_name, help_heading = UNMANAGED)]
+    job: Option<String>,
+    /// Directory for the test restore. Without --job, it must last between runs [default:
     /// ~/.local/state/etcd-manager]
     #[arg(long, value_name = "DIR", help_heading = UNMANAGED)]
     state_dir: Option<PathBuf>,
     /// Encrypt the backup with this key from `backup keygen`
     #[arg(long, value_name = "FILE", help_heading = UNMANAGED)]
     key_file: Option<PathBuf>,
+    /// Encrypt the backup to this public key, so that this machine needs no private key; can be repeated
+    #[arg(long, value_name = "KEY", help_heading = UNMANAGED)]
+    recipient: Vec<String>,
+    /// Store this small file or directory with the backup, such as /etc/kubernetes/pki; needs
+    /// encryption, and can be repeated
+    #[arg(long, value_name = "PATH", help_heading = UNMANAGED)]
+    include: Vec<PathBuf>,
     /// File with the object store's credentials, region and endpoint [default: the environment]
     #[arg(long, value_name = "FILE", help_heading = UNMANAGED)]
     credentials_file: Option<PathBuf>,
@@ -82,6 +96,9 @@ impl DestinationArgs {
             max_bytes: None,
             deltas: Duration::ZERO,
         };
+        // systemd sets this from the unit's `StateDirectory`.
+        let is_service =
+            variable("STATE_DIRECTORY").is_some_and(|it| it == "/var/lib/etcd-manager-backup");
         Ok(CreateRequest {
             endpoints,
             to: self
@@ -91,6 +108,10 @@ impl DestinationArgs {
             name: self.name.as_deref().unwrap_or("etcd").to_owned(),
             state_dir: state_dir
                 .ok_or_else(|| Failure::new(USAGE, "HOME is not set; pass --state-dir"))?,
+            job: self.job.clone(),
+            runner: if is_service { Runner::PackagedService } else { Runner::Other },
+            recipients: self.recipient.clone(),
+            include: self.include.clone(),
             key_file: self.key_file.clone(),
             credentials_file: self.credentials_file.clone(),
             keep: counts.iter().any(Option::is_some).then_some(keep),
@@ -116,25 +137,23 @@ pub(super) async fn run(
     } else {
         print(&created, ui);
     }
-    if created.starts_epoch {
-        return Err(Failure::failed(
-            "the backup is stored, but the cluster may have lost data. If it has, restore an earlier backup with --id (docs/start/any-etcd.md). The next run continues the new epoch",
-        ));
+    if !created.problems.is_empty() {
+        return Err(Failure::failed(created.problems.join("\n")));
     }
     Ok(Outcome::Done)
 }
 
 fn print(created: &Created, ui: &mut Ui) {
-    let Created { id, location, keys, .. } = created;
+    let Created { id, location, keys, included_files, .. } = created;
+    let keys = keys.map(|keys| format!("keys: {keys}, ")).unwrap_or_default();
+    let files =
+        if *included_files > 0 { format!("files: {included_files}, ") } else { String::new() };
     let encrypted = if created.encrypted { "encrypted" } else { "not encrypted" };
     let verified = created
         .verification_level
-        .map_or_else(|| "unconfirmed".to_owned(), |level| format!("verified (level: {level})"));
+        .map_or_else(|| "not verified".to_owned(), |level| format!("verified (level: {level})"));
     ui.line(&format!("backup {id} created in {location}"));
-    ui.line(&format!(
-        "keys: {keys}, {}, {encrypted}, {verified}",
-        base::shown_bytes(created.bytes)
-    ));
+    ui.line(&format!("{keys}{files}{}, {encrypted}, {verified}", base::shown_bytes(created.bytes)));
     created.pruned.iter().for_each(|id| ui.line(&format!("pruned {id}")));
     created.warnings.iter().for_each(|warning| ui.error(&format!("warning: {warning}")));
 }

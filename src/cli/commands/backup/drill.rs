@@ -31,6 +31,9 @@ pub(crate) struct DrillArgs {
     /// With --from: fail if the restored data is older than this
     #[arg(long, value_name = "TIME", requires = "from", conflicts_with_all = AGENT_ONLY, value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
+    /// With --from: stop reporting the data that an unmanaged cluster lost before this backup; needs write access
+    #[arg(long, value_name = "BACKUP", requires = "from", conflicts_with_all = AGENT_ONLY, conflicts_with = "from_snapshot")]
+    accept_loss: Option<backup::BackupId>,
     /// Check a file from `etcdctl snapshot save` and restore it as a test; needs no cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["backup", "agent", "from", "key_file", "credentials_file", "max_age"])]
     pub(super) from_snapshot: Option<PathBuf>,
@@ -44,6 +47,7 @@ impl DrillArgs {
             key_file: self.key_file.clone(),
             credentials_file: self.credentials_file.clone(),
             max_age: self.max_age,
+            accept_loss: self.accept_loss,
         })
     }
 }

@@ -170,6 +170,14 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
         cells(copies, routes.iter().any(|route| route.manifest.id == id), level, now_ms)
     }));
     add_v2_column(&mut table, &backups.iter().map(|it| it[0].v2_keys).collect::<Vec<_>>());
+    if let Some(job) = routes.first().and_then(|it| it.manifest.job()) {
+        let owner = if job.owner.is_empty() { "none" } else { &job.owner };
+        ui.line(&format!(
+            "latest backup: host {}, job {}",
+            job.host.escape_debug(),
+            owner.escape_debug()
+        ));
+    }
     ui.print(&base::table(&table));
     let encrypted = backups.iter().filter(|it| it[0].recipients.is_some_and(|it| !it.is_empty()));
     if let count @ 1.. = encrypted.count() {

@@ -11,7 +11,10 @@ use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use super::{
     cluster::{ClusterError, Connection},
+    namespace::NamespaceSurvey,
     plan::{self, Current, OnChange, Summary},
+    report::print_key,
+    selection::KeySelection,
 };
 use crate::{catalog::read_keys::scratch_failed, outcome::Failure, reporter::Reporter};
 
@@ -24,21 +27,29 @@ const FIRST_PAGE_KEYS: usize = 16;
 const PAGE_BYTES_MAX: usize = 32 << 20;
 const CACHED_LEASES_MAX: usize = 100_000;
 
-/// Returns the summary and the planned writes, in key order.
+/// Returns the summary, the planned writes in key order, and notes for the plan.
 pub(super) async fn preview(
     mut keys: SortedKeys,
+    selection: &KeySelection,
     overwrite: bool,
     cluster: &mut Connection,
     scratch: &Scratch,
     reporter: &mut dyn Reporter,
-) -> Result<(Summary, SpoolReader), Failure> {
+) -> Result<(Summary, SpoolReader, Vec<String>), Failure> {
     let on_change = if overwrite { OnChange::Overwrite } else { OnChange::Keep };
     let failed = |error: io::Error| scratch_failed(scratch, &error);
     let mut reader = Reader { cluster, page_keys: FIRST_PAGE_KEYS, has_expired: BTreeMap::new() };
     let (mut summary, mut writes) = (Summary::default(), Spool::new(scratch).map_err(failed)?);
     reporter.step("Comparing with the cluster".to_owned());
+    let mut survey = NamespaceSurvey::new(selection);
     loop {
-        let (chunk, is_last) = next_chunk(&mut keys).map_err(failed)?;
+        let select = |pair: &KeyValue| {
+            if let Some(survey) = &mut survey {
+                survey.observe(pair);
+            }
+            selection.contains(&pair.key)
+        };
+        let (chunk, is_last) = next_chunk(&mut keys, select).map_err(failed)?;
         let current =
             reader.current(&chunk).await.map_err(|error| reader.cluster.unreadable(&error))?;
         reader
@@ -49,24 +60,36 @@ pub(super) async fn preview(
             let has_expired = reader.has_expired.get(&earlier.lease) == Some(&true);
             let action = plan::decide(current, has_expired, on_change);
             summary.add(action, &earlier.key);
+            if selection.lists_keys {
+                print_key(action, &earlier.key, reporter);
+            }
             if let Some(write) = plan::planned_write(action, earlier) {
                 writes.push(write).map_err(failed)?;
             }
         }
         if is_last {
-            return Ok((summary, writes.into_reader().map_err(failed)?));
+            let notes = match survey {
+                Some(survey) => Box::pin(survey.conclude(reader.cluster)).await?,
+                None => Vec::new(),
+            };
+            return Ok((summary, writes.into_reader().map_err(failed)?, notes));
         }
         reporter.update(&|| format!("{} keys", summary.keys()));
     }
 }
 
 /// Returns the next keys, and whether they are the last.
-fn next_chunk(keys: &mut SortedKeys) -> io::Result<(Vec<KeyValue>, bool)> {
+fn next_chunk(
+    keys: &mut SortedKeys,
+    mut select: impl FnMut(&KeyValue) -> bool,
+) -> io::Result<(Vec<KeyValue>, bool)> {
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     while chunk.len() < CHUNK_KEYS && bytes < CHUNK_BYTES {
         let Some(pair) = keys.next_pair()? else { return Ok((chunk, true)) };
-        bytes += size(&pair);
-        chunk.push(pair);
+        if select(&pair) {
+            bytes += size(&pair);
+            chunk.push(pair);
+        }
     }
     Ok((chunk, false))
 }

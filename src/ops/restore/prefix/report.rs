@@ -4,9 +4,15 @@ use backup::BackupId;
 use serde::Serialize;
 use wire::{agentpb::progress::Outcome as Verdict, mvccpb::KeyValue};
 
-use super::plan::{Summary, Tally};
+use super::{
+    plan::{Action, Summary, Tally},
+    selection::KeySelection,
+};
 use crate::{
-    catalog::{key_text::key_count, read_keys::timestamp},
+    catalog::{
+        key_text::{escape, key_count},
+        read_keys::timestamp,
+    },
     outcome::Outcome,
     reporter::{Reporter, outcome_name},
 };
@@ -18,7 +24,10 @@ const RESUME: &str = "Run the same command again to resume.";
 pub(super) struct Origin {
     /// The cluster that is written to.
     pub(super) cluster: String,
+    /// The prefix that all selected keys share.
     pub(super) prefix: String,
+    pub(super) prefixes: Vec<String>,
+    pub(super) namespace: Option<String>,
     /// `None` for a snapshot file, like `backup`.
     pub(super) epoch: Option<u64>,
     pub(super) revision: i64,
@@ -132,13 +141,34 @@ struct EndLine<'a> {
     report: &'a Report,
 }
 
+/// One line of `--keys`. The actions have the names of the plan's tallies.
+pub(super) fn print_key(action: Action, key: &[u8], reporter: &mut dyn Reporter) {
+    let action = match action {
+        Action::Create => "create",
+        Action::Overwrite { .. } => "overwrite",
+        Action::KeepChanged => "keep_changed",
+        Action::LeaseExpired => "lease_expired",
+        Action::Unchanged => return,
+    };
+    if reporter.is_json() {
+        reporter.json_line("key", serde_json::json!({ "action": action, "key": escape(key) }));
+    } else {
+        reporter.line(&format!("{action:<13} {}", escape(key)));
+    }
+}
+
 /// Like the announcement of a full restore, the text goes to standard error, next to the question.
-pub(super) fn print_plan(origin: &Origin, summary: &Summary, reporter: &mut dyn Reporter) {
+pub(super) fn print_plan(
+    origin: &Origin,
+    selection: &KeySelection,
+    summary: &Summary,
+    reporter: &mut dyn Reporter,
+) {
     if reporter.is_json() {
         return reporter.json_line("plan", PlanLine { origin, summary });
     }
     reporter.clear();
-    let Origin { cluster, prefix, revision, backup, .. } = origin;
+    let Origin { cluster, revision, backup, .. } = origin;
     let time = origin.at_ms.map(|at_ms| format!(" ({})", timestamp(at_ms))).unwrap_or_default();
     let verified = if origin.verified { "verified" } else { "NOT verified" };
     let basis = backup.map_or_else(
@@ -148,7 +178,7 @@ pub(super) fn print_plan(origin: &Origin, summary: &Summary, reporter: &mut dyn 
     reporter.note(&format!("Source: revision {revision}{time}, {basis}"));
     origin.notes.iter().for_each(|note| reporter.note(note));
     reporter.note(&format!(
-        "Plan for {} with prefix \"{prefix}\" in cluster {cluster}:",
+        "Plan for {} with {selection} in cluster {cluster}:",
         key_count(summary.keys())
     ));
     let rows = [
@@ -159,6 +189,10 @@ pub(super) fn print_plan(origin: &Origin, summary: &Summary, reporter: &mut dyn 
         (&summary.unchanged, "unchanged"),
     ];
     table(&rows).iter().for_each(|row| reporter.note(row));
+    let is_cut = |it: &Tally| it.count > it.examples.len() as u64;
+    if !selection.lists_keys && (is_cut(&summary.create) || is_cut(&summary.overwrite)) {
+        reporter.note("Add --keys to list every key.");
+    }
     if summary.writes() > 0 {
         reporter.note(
             "No key is deleted. The restore is not atomic: clients see the keys return in batches.",

@@ -41,7 +41,7 @@ pub(super) fn remedy(code: &ProblemCode) -> String {
         ProblemCode::NoCompaction => {
             "start etcd with --auto-compaction-retention=1h, or run `etcdctl compact REVISION` regularly"
         }
-        ProblemCode::UnsoundVersion => "upgrade to 3.5.3 or later",
+        ProblemCode::UnsoundVersion => "upgrade to the latest patch release of 3.5",
         ProblemCode::MixedVersions => "finish the upgrade, one member at a time",
         ProblemCode::SlowDisk => {
             "use a faster or dedicated disk, and look for its other users with `iostat -x 1`"

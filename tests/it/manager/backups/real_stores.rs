@@ -52,9 +52,7 @@ fn round_trip(url: &str, credentials: &str) -> Result<(Managed, String)> {
 #[test]
 fn an_s3_bucket_with_object_lock_takes_backups_and_gives_them_back() -> Result<()> {
     let s3 = SeaweedFs::start()?;
-    s3.send("PUT", "/locked", "x-amz-bucket-object-lock-enabled: true\r\n\r\n")?;
-    let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
-    s3.send("PUT", "/locked?object-lock", &format!("{NO_BODY}{lock}"))?;
+    s3.create_locked_bucket("locked")?;
     let (url, credentials) = ("s3://locked/etcd", s3.credentials("admin"));
     let plan = cluster(url, &credentials)?.ended(&["plan"], 0)?;
     ensure!(plan.contains(phrases::backup::BUCKET_VERSIONED), "{plan}");

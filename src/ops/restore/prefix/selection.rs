@@ -1,0 +1,75 @@
+//! The keys that `--prefix` and `--namespace` select. Pure.
+
+use std::fmt;
+
+use crate::catalog::key_text::Prefix;
+
+/// The default of kube-apiserver's `--etcd-prefix`.
+pub(super) const REGISTRY: &str = "/registry/";
+
+/// A key is selected if it has one of the prefixes or belongs to the namespace.
+#[derive(Debug, Clone)]
+pub struct KeySelection {
+    pub prefixes: Vec<Prefix>,
+    pub namespace: Option<String>,
+    /// Whether the plan lists every key that differs from the cluster's.
+    pub lists_keys: bool,
+}
+
+impl KeySelection {
+    /// The longest prefix that all selected keys have.
+    pub(super) fn common_prefix(&self) -> &[u8] {
+        let registry = self.namespace.iter().map(|_| REGISTRY.as_bytes());
+        let all = self.prefixes.iter().map(|it| it.0.as_slice()).chain(registry);
+        all.reduce(|one, other| &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()])
+            .unwrap_or_default()
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|it| key.starts_with(&it.0))
+            || self.namespace.as_deref().is_some_and(|name| namespace_of(key) == Some(name))
+    }
+}
+
+impl fmt::Display for KeySelection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let namespace = self.namespace.iter().map(|it| format!("namespace {it}"));
+        let prefixes = self.prefixes.iter().map(|it| format!("prefix {it}"));
+        f.write_str(&Vec::from_iter(namespace.chain(prefixes)).join(" or "))
+    }
+}
+
+/// The parts of a Kubernetes key after [`REGISTRY`]; empty for any other key.
+pub(super) fn segments(key: &[u8]) -> Vec<&str> {
+    let path = str::from_utf8(key).ok().and_then(|it| it.strip_prefix(REGISTRY));
+    path.into_iter().flat_map(|it| it.split('/')).collect()
+}
+
+/// No name has a slash. A custom resource's key starts with its API group, which must have a dot.
+pub(super) fn namespace_of(key: &[u8]) -> Option<&str> {
+    match segments(key)[..] {
+        ["namespaces", name] | ["services", _, name, _] => Some(name),
+        [group, _, name, _] if group.contains('.') => Some(name),
+        [resource, name, _] if !resource.contains('.') => Some(name),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_has_only_its_own_objects() {
+        for (path, expected) in [
+            ("namespaces/shop-old", Some("shop-old")),
+            ("secrets/shop/db", Some("shop")),
+            ("services/specs/other/shop", Some("other")),
+            ("example.com/widgets/shop/a", Some("shop")),
+            ("example.com/shop/shop", None),
+            ("clusterroles/shop", None),
+        ] {
+            assert_eq!(namespace_of(format!("{REGISTRY}{path}").as_bytes()), expected, "{path}");
+        }
+    }
+}
