@@ -266,11 +266,12 @@ const CERTIFICATES: &str = r#"
 openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -subj /CN=etcd-ca -days 3650
 issue() {
     openssl req -newkey rsa:2048 -nodes -keyout $1.key -subj /CN=$2 |
-        openssl x509 -req -CA ca.crt -CAkey ca.key -CAcreateserial -days 365 -out $1.crt \
+        openssl x509 -req -CA ca.crt -CAkey ca.key -CAcreateserial -days ${days:-365} -out $1.crt \
             -extfile <(printf '%s\n' keyUsage=critical,digitalSignature,keyEncipherment basicConstraints=critical,CA:FALSE "${@:3}")
 }
 issue server control-plane extendedKeyUsage=serverAuth,clientAuth subjectAltName=DNS:localhost,IP:127.0.0.1
 issue client kube-etcd-healthcheck-client extendedKeyUsage=clientAuth
+days=0 issue expired old-client extendedKeyUsage=clientAuth
 "#;
 
 /// Three members that require client certificates, and a shell of the user `nobody`.
@@ -337,11 +338,8 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
 
         let skip = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY";
         shell.says(1, &format!("ETCDCTL_CACERT= {skip}=true {CREATE} --to b"), skip)?;
-        shell.run(
-            0,
-            "openssl x509 -in client.crt -CA ca.crt -CAkey ca.key -days 0 -out expired.crt",
-        )?;
-        let expired = "etcd-manager backup usage --endpoints $URL --cert expired.crt";
+        let expired =
+            "etcd-manager backup usage --endpoints $URL --cert expired.crt --key expired.key";
         wait::until_blocking(READY, "the expiry is named", || {
             shell.says(1, expired, phrases::backup::CLIENT_EXPIRED)
         })?;

@@ -108,7 +108,7 @@ async fn soak_jobs_of_one_cluster_are_combined_and_prune_only_their_own_backups(
         shell.run(0, &format!("mv {} {job}", cluster.nodes[0].data_dir().display()))?;
         cluster.nodes[0].start()?;
         cluster.ready().await?;
-        shell.run(0, &format!("{FILL}; for key in {writes}; do etcdctl put $key v; done"))?;
+        shell.run(0, &format!("{FILL}; for n in {writes}; do etcdctl put $n v; done"))?;
         shell.run(0, &format!("URL={scheme}${{URL#*//}}; {CREATE} --to e --job {job}"))?;
     }
     shell.run(2, "etcd-manager backup verify --from e").map(drop)
