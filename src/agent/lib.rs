@@ -44,6 +44,7 @@ mod maintenance;
 mod pending;
 mod progress;
 mod quorum_loss;
+pub mod rebuild_check;
 mod reconcile;
 mod recovery;
 mod requests;

@@ -160,8 +160,9 @@ pub(crate) struct SshArgs {
     /// Also replace programs that are newer, or another build of the same version
     #[arg(long, requires = "ssh")]
     replace_programs: bool,
-    /// Copy a stock etcd, backup key, credentials or password file to the path that the spec has for
-    /// it; repeatable. PATH is needed unless the file's name identifies it
+    /// Copy a stock etcd, certificate, key, credentials or password file to the path that the spec has
+    /// for it; repeatable. PATH is needed unless the file's name identifies it. A node's own certificate
+    /// or key can go to one HOST:PATH
     #[arg(long, value_name = "FILE[=PATH]", requires = "ssh")]
     copy: Vec<String>,
 }

@@ -15,6 +15,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use agent::rebuild_check::StoredPaths;
 use backup::Keyring;
 use base::certificates::EncryptedCa;
 use disk::Disk;
@@ -136,11 +137,17 @@ impl CaArchive {
         let keyring = Keyring::for_recipients(recipients);
         let plain =
             serde_json::to_vec(self).map_err(|error| ArchiveError::Encrypt(error.into()))?;
+        let paths =
+            StoredPaths::of(self.files.keys().filter_map(|it| it.strip_prefix(HOST_FILES).ok()));
         Ok(EncryptedCa {
             fingerprint: self.fingerprint(),
             recipients: keyring.recipients().to_vec(),
             // The content includes the CA's key, so the digest is of no use for guessing a password.
-            digest: format!("{}.{}", base::hex(&Sha256::digest(&plain)), self.secrets_id()),
+            digest: format!(
+                "{:.32}{paths}.{}",
+                base::hex(&Sha256::digest(&plain)),
+                self.secrets_id()
+            ),
             data: keyring.encrypt_bytes(&plain).map_err(ArchiveError::Encrypt)?,
         })
     }

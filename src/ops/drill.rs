@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use agent::rebuild_check::{self, Missing};
 use backup::{BackupId, Catalog, Keyring, Manifest, Packing, RebuildKit, V2Facts};
 use base::{Revision, VerificationLevel};
 use host::Restored;
@@ -72,6 +73,8 @@ pub struct KitReport {
     pub revocations: usize,
     /// Set if the CA was decrypted.
     pub ca_fingerprint: Option<String>,
+    /// The hosts' files that a rebuild needs and the backups never hold.
+    pub needs: Vec<String>,
 }
 
 /// Runs a drill. Returns its report, and the exit status in case it has not passed.
@@ -202,31 +205,36 @@ fn check_kit(kit: &RebuildKit, keyring: &Keyring, report: &mut DrillReport) -> K
             "cannot read the stored spec; use the cluster's version of etcd-manager: {errors}"
         ));
     });
-    if spec.as_ref().is_ok_and(|loaded| loaded.spec.renewal.is_none()) {
-        warnings.push("the spec lacks `renew = true` under [tls], so new hosts have to be set up manually (docs/guides/backup/new-cluster.md)".to_owned());
-    }
-    if kit.ca.is_none() {
-        problems.push("the rebuild kit has no CA. Run `etcd-manager backup setup URL` on the machine that has the CA".to_owned());
-    }
     let archive = kit.ca.as_ref().and_then(|ca| {
         CaArchive::decrypt(ca, keyring).inspect_err(|error| problems.push(error.to_string())).ok()
     });
-    if let (Ok(loaded), Some(archive)) = (&spec, &archive) {
-        if !tls::authority::fingerprints(&kit.ca_bundle).contains(&archive.fingerprint()) {
-            problems.push("the stored CA is outdated: the hosts no longer trust it. Run `etcd-manager apply` on the machine that has the CA".to_owned());
+    let (ca, trusted) = (kit.ca.as_ref(), tls::authority::fingerprints(&kit.ca_bundle));
+    let is_stored = |path: &Path| archive.as_ref().is_some_and(|it| it.host_file(path).is_some());
+    let missing = spec.map(|loaded| {
+        rebuild_check::missing(&loaded.spec, ca.map(|it| &*it.fingerprint), &trusted, is_stored)
+    });
+    let missing = missing.unwrap_or_default();
+    for item in &missing {
+        match item {
+            Missing::Ca => problems.push("the rebuild kit has no CA. Run `etcd-manager backup setup URL` on the machine that has the CA".to_owned()),
+            // The secrets of an archive that cannot be decrypted are unknown.
+            Missing::Secret(_) if archive.is_none() => {}
+            _ => problems.extend(item.remedy().map(|remedy| format!("{item}. {remedy}"))),
         }
-        problems.extend(archive.missing_files(&loaded.spec).iter().map(|file| {
-            format!(
-                "the rebuild kit lacks {0}, which the hosts need. Copy it from a host to pki/host-files{0} on the machine that has the CA, and run `etcd-manager apply`",
-                file.display()
-            )
-        }));
+    }
+    let needs = rebuild_check::own_files(&missing);
+    if !needs.is_empty() {
+        warnings.push(format!(
+            "a rebuild also needs these files, so keep copies outside the hosts: {}",
+            needs.join(", ")
+        ));
     }
     KitReport {
         written_ms: kit.written_ms,
         spec_revision: kit.spec_revision,
         revocations: kit.revoked.len(),
         ca_fingerprint: archive.map(|archive| archive.fingerprint()),
+        needs,
     }
 }
 

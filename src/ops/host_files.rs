@@ -2,11 +2,12 @@
 //! store credentials and the password files. New hosts receive them, and the CA archive includes them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     path::{Component, Path, PathBuf},
 };
 
+pub use agent::rebuild_check::secrets;
 use bucket::{Selection, Variables};
 use disk::Disk;
 use spec::ClusterSpec;
@@ -92,12 +93,6 @@ impl HostFiles {
         }
         Ok(files)
     }
-}
-
-/// The paths of the secrets that the spec expects on every host.
-pub fn secrets(spec: &ClusterSpec) -> BTreeSet<&Path> {
-    let backup = spec.backup.iter().flat_map(|it| it.key_file.iter().chain(&it.credentials_file));
-    backup.chain(spec.password_files().into_values()).map(PathBuf::as_path).collect()
 }
 
 /// Whether a file on this machine is among the copies of some PKI directory.

@@ -66,7 +66,14 @@ pub(super) fn add_backups(
     }
     warnings.extend(recorder_warnings(answers));
     let can_opt_in = !cluster.hosts.is_empty() && cluster.spec.pki.is_some();
-    let rebuild = Evidence::of(desired, state, &cluster.bundle, answers, found.catalog.sources());
+    let rebuild = Evidence::of(
+        &cluster.spec,
+        desired,
+        state,
+        &cluster.bundle,
+        answers,
+        found.catalog.sources(),
+    );
     let is_busy = state.goal.is_some() || state.serving_lineage().is_none();
     warnings.extend(rebuild.warnings(&reported.uploads, is_busy));
     reported.rebuild = (desired.include_ca || can_opt_in).then(|| rebuild.report(knows_stores));

@@ -1,6 +1,10 @@
 //! Decides whether the cluster could be rebuilt after the loss of all hosts. Pure.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use backup::{Backup, ListedLocation};
 use base::certificates::EncryptedCa;
@@ -10,9 +14,13 @@ use host::{
     problem::{Problem, ProblemCode, Subject},
 };
 use serde::{Deserialize, Serialize};
-use spec::BackupSpec;
+use spec::{BackupSpec, ClusterSpec};
 
-use crate::{backups::kit::stamp, hosts::HostAnswer};
+use crate::{
+    backups::kit::stamp,
+    hosts::HostAnswer,
+    rebuild_check::{self, Missing, StoredPaths},
+};
 
 const SET_UP: &str = "Run `etcd-manager backup setup URL --ssh USER` on the workstation, with `--credentials-file FILE` if the store needs credentials";
 const SEND_CA: &str = "Run `etcd-manager apply` on the workstation that has the CA";
@@ -30,8 +38,15 @@ const CREATE: &str = "Run `etcd-manager backup create`";
 pub struct RebuildReport {
     /// Whether the spec sets `include-ca`.
     pub configured: bool,
-    /// Whether one object store, or else every mounted directory, has a backup, the current kit and the current CA.
+    /// Whether one object store, or else every mounted directory, has a backup, the current kit and the current
+    /// CA, and they suffice for a rebuild together with `needs`.
     pub ready: bool,
+    /// Whether the destination is up to date, but lacks something that only the operator can add.
+    #[serde(default)]
+    pub blocked: bool,
+    /// The files that a rebuild needs and the backups never hold, by their paths on the hosts.
+    #[serde(default)]
+    pub needs: Vec<String>,
     /// Whether that destination is an object store. A directory may be on a host's own disk.
     pub off_host: bool,
     pub summary: String,
@@ -42,8 +57,7 @@ pub struct RebuildReport {
 pub(super) struct Evidence<'a> {
     spec: &'a BackupSpec,
     ca: Option<&'a EncryptedCa>,
-    /// The fingerprints of the CAs that this host trusts.
-    trusted: Vec<String>,
+    missing: BTreeSet<Missing>,
     /// The stamp of a current kit.
     stamp: String,
     epoch: u64,
@@ -58,6 +72,7 @@ pub(super) struct Evidence<'a> {
 
 impl<'a> Evidence<'a> {
     pub(super) fn of(
+        cluster: &ClusterSpec,
         spec: &'a BackupSpec,
         state: &'a ControlState,
         bundle: &str,
@@ -75,7 +90,11 @@ impl<'a> Evidence<'a> {
             is_replaced: problems.any(|it| it.code == ProblemCode::ClusterReplaced),
             spec,
             ca: state.trust.ca.as_ref(),
-            trusted: tls::authority::fingerprints(bundle),
+            missing: missing(
+                cluster,
+                state.trust.ca.as_ref(),
+                &tls::authority::fingerprints(bundle),
+            ),
             stamp: stamp(state),
             epoch: state.lineage().map_or(0, |it| it.epoch.get()),
             kits: kits.collect(),
@@ -85,17 +104,30 @@ impl<'a> Evidence<'a> {
 
     /// `knows_stores` is false while no agent lists the object stores.
     pub(super) fn report(&self, knows_stores: bool) -> RebuildReport {
-        let base = RebuildReport { configured: self.spec.include_ca, ..RebuildReport::default() };
+        let (configured, needs) = (self.spec.include_ca, rebuild_check::own_files(&self.missing));
+        let base = RebuildReport { configured, needs, ..RebuildReport::default() };
         let off_host = !self.spec.stores.is_empty();
         match self.complete_destination() {
             Ok(to) => {
-                let summary = if off_host {
+                if let Some(fault) = self.missing.iter().find(|it| it.remedy().is_some()) {
+                    let summary = format!("not ready for the loss of all hosts: {fault}");
+                    return RebuildReport {
+                        blocked: true,
+                        summary,
+                        remedy: fault.remedy(),
+                        ..base
+                    };
+                }
+                let mut summary = if off_host {
                     format!("can be rebuilt from {to} after the loss of all hosts")
                 } else {
                     format!(
                         "can be rebuilt from {to} if that directory survives the loss of all hosts"
                     )
                 };
+                if !base.needs.is_empty() {
+                    summary += &format!(", with your own copies of {}", base.needs.join(", "));
+                }
                 RebuildReport { ready: true, off_host, summary, ..base }
             }
             Err(_) if off_host && !knows_stores && self.lasting_fault().is_none() => {
@@ -129,7 +161,7 @@ impl<'a> Evidence<'a> {
     pub(super) fn warnings(&self, uploads: &[UploadReport], is_busy: bool) -> Vec<Problem> {
         let not_ready = |text: &str| Problem::of_cluster(ProblemCode::RebuildNotReady, text);
         let ca = self.ca_fault().filter(|_| self.spec.include_ca && !is_busy);
-        let mut warnings = Vec::from_iter(ca.map(|cause| not_ready(cause).advising(SEND_CA)));
+        let mut warnings = Vec::from_iter(ca.map(|cause| not_ready(&cause).advising(SEND_CA)));
         if self.spec.include_ca && self.destinations().is_empty() {
             warnings.push(not_ready(ON_HOSTS).advising(MOUNT));
         }
@@ -166,7 +198,7 @@ impl<'a> Evidence<'a> {
             };
             return Some((format!("{cause} (see `backup setup`)"), SET_UP));
         }
-        self.ca_fault().map(|cause| (cause.to_owned(), SEND_CA))
+        self.ca_fault().map(|cause| (cause, SEND_CA))
     }
 
     /// Names the destinations that have everything, or else a cause and its remedy.
@@ -217,13 +249,11 @@ impl<'a> Evidence<'a> {
         all.filter(|to| !self.kits.iter().any(|it| it.1 == to && it.2.is_on_host)).collect()
     }
 
-    fn ca_fault(&self) -> Option<&'static str> {
-        let Some(ca) = self.ca else { return Some("the CA is not stored with the backups yet") };
-        if !self.trusted.contains(&ca.fingerprint) {
-            return Some("the CA that is stored with the backups is outdated");
-        }
-        (!ca.is_encrypted_to(&self.spec.recipients))
-            .then_some("the CA that is stored with the backups is encrypted to earlier recipients")
+    fn ca_fault(&self) -> Option<String> {
+        let fault = self.missing.iter().find(|it| matches!(it, Missing::Ca | Missing::CurrentCa));
+        let earlier = "the CA that is stored with the backups is encrypted to earlier recipients";
+        let is_earlier = self.ca.is_some_and(|ca| !ca.is_encrypted_to(&self.spec.recipients));
+        fault.map(ToString::to_string).or_else(|| is_earlier.then(|| earlier.to_owned()))
     }
 
     fn current(&self, destination: &str) -> Option<&KitReport> {
@@ -254,6 +284,14 @@ impl<'a> Evidence<'a> {
     }
 }
 
+fn missing(spec: &ClusterSpec, ca: Option<&EncryptedCa>, trusted: &[String]) -> BTreeSet<Missing> {
+    let (secrets, stored) =
+        (rebuild_check::secrets(spec), ca.map(|it| StoredPaths::in_digest(&it.digest)));
+    let is_stored =
+        |path: &Path| secrets.contains(path) && stored.is_some_and(|it| it.contains(path));
+    rebuild_check::missing(spec, ca.map(|it| it.fingerprint.as_str()), trusted, is_stored)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,7 +300,7 @@ mod tests {
     fn each_missing_or_outdated_part_is_named() {
         let text = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\n\
                     to = 's3://b'\nkey-file = '/k'\nrecipients = 'age1a'\ninclude-ca = true";
-        let spec = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        let cluster = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec;
         let ca = |fingerprint: &str, recipient: &str| EncryptedCa {
             fingerprint: fingerprint.to_owned(),
             recipients: vec![recipient.to_owned()],
@@ -280,9 +318,9 @@ mod tests {
             (Some(ca("f1", "age1a")), kit("new"), "no usable backup", 0),
         ] {
             let evidence = Evidence {
-                spec: &spec,
+                spec: cluster.backup.as_ref().unwrap(),
                 ca: ca.as_ref(),
-                trusted: vec!["f1".to_owned()],
+                missing: missing(&cluster, ca.as_ref(), &["f1".to_owned()]),
                 stamp: "new".to_owned(),
                 epoch: 1,
                 kits: vec![("h", "s3://b", &kit)],

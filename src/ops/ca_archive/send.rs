@@ -189,6 +189,9 @@ pub async fn await_kit(
         if report.ready {
             return Ok(Some(report.summary));
         }
+        if let Some(remedy) = report.remedy.as_ref().filter(|_| report.blocked) {
+            return Ok(Some(format!("is {}. {remedy}", report.summary)));
+        }
         if tokio::time::Instant::now() >= deadline {
             let text = format!("the cluster is {}. See `etcd-manager status`", report.summary);
             return Err(Failure::failed(text));

@@ -1,7 +1,7 @@
 //! Looks for agents and nodes of a cluster that is presumed lost (R1). They are recognised by their
 //! certificates, because new hosts may have the same addresses.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, io::ErrorKind, time::Duration};
 
 use futures::future::join_all;
 use spec::ClusterSpec;
@@ -49,7 +49,35 @@ pub(crate) async fn check(
             && !chain.iter().any(|it| new_issuers.contains(&base::hex(&it.serial)))
     };
     let found = addresses.iter().zip(chains).filter(|(_, it)| it.as_ref().is_some_and(is_old));
-    let found: Vec<&str> = found.map(|(address, _)| address.as_str()).collect();
+    refuse(cluster, &Vec::from_iter(found.map(|(address, _)| address.as_str())))
+}
+
+/// The peer ports of the spec's nodes on the hosts that `selects` accepts.
+pub(crate) fn peers(spec: &ClusterSpec, selects: impl Fn(&str) -> bool) -> BTreeSet<String> {
+    let nodes = spec.nodes.iter().filter(|node| selects(&node.host));
+    let ports =
+        nodes.flat_map(|node| &node.advertise_peer_urls).filter_map(|it| spec::host_and_port(it));
+    ports.map(|(host, port)| format!("{host}:{port}")).collect()
+}
+
+/// Fails if one of these peer ports is open. This finds members that have no certificate from the
+/// CA. A client port would prove less, because it may be a load balancer's.
+pub(crate) async fn check_closed(cluster: &str, peers: &BTreeSet<String>) -> Result<(), Failure> {
+    let tls = ClientTls::new(ClientSettings::new(None, Roots::Anyone));
+    let tls = &tls.map_err(|error| Failure::failed(error.to_string()))?;
+    let attempts = peers.iter().map(|address| async move {
+        let is_open = match tunnel::open(tls, address) {
+            Some(opening) => {
+                !opening.await.is_err_and(|it| it.kind() == ErrorKind::HostUnreachable)
+            }
+            None => tls::resolver::connect_within(address, CONNECT_MAX).await.is_ok(),
+        };
+        is_open.then_some(address.as_str())
+    });
+    refuse(cluster, &Vec::from_iter(join_all(attempts).await.into_iter().flatten()))
+}
+
+fn refuse(cluster: &str, found: &[&str]) -> Result<(), Failure> {
     if found.is_empty() {
         return Ok(());
     }

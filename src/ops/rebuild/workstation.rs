@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf, absolute},
 };
 
+use agent::rebuild_check::{self, Missing};
 use backup::RebuildKit;
 use bucket::Selection;
 use pki::store::{AUTHORITY, Store};
@@ -22,7 +23,7 @@ use crate::{
     catalog::restore_point::{PointRequest, RestorePointSelector, TimeRule, choose_and_read},
     connect::context,
     environment::Environment,
-    host_files::{self, HostFiles},
+    host_files::HostFiles,
     outcome::{Failure, REFUSED},
     provision::{
         enrol::{
@@ -45,9 +46,9 @@ enum Refusal {
     )]
     NoAuthority(String),
     #[error(
-        "the stored spec lacks `renew = true` under [tls], so new hosts cannot be enrolled. Run this command without hosts to recover the spec, then follow docs/guides/backup/new-cluster.md"
+        "{0}. Run this command without hosts to recover the spec, then follow docs/guides/backup/new-cluster.md"
     )]
-    NoEnrolment,
+    Lacks(Missing),
     #[error(
         "{0} is already in use for a cluster or another rebuild. Run the command in an empty directory"
     )]
@@ -118,7 +119,11 @@ impl Recovered {
             return Err(Refusal::InUse(shown(&pki)).into());
         }
         if !hosts.is_empty() {
-            stored.renewal.ok_or(Refusal::NoEnrolment)?;
+            let missing =
+                rebuild_check::missing(&stored, fingerprint.as_deref(), &trusted, |_| false);
+            if let Some(obstacle) = missing.into_iter().find(|it| it.path().is_none()) {
+                return Err(Refusal::Lacks(obstacle).into());
+            }
             loaded = substitute(&loaded, hosts)?;
             check_any_state(&source, environment)?;
             let pending = pending.get_or_insert_with(|| PendingRebuild::new(&pki, &kit.uuid));
@@ -251,15 +256,14 @@ impl Recovered {
         }
         let Some(pending) = &self.pending else { return Ok(gaps) };
         let copies = HostFiles::of(&self.pki);
-        let mut missing = host_files::secrets(spec);
-        missing.retain(|path| !copies.local(path).exists());
-        missing.extend(spec.nodes.iter().filter_map(|node| match &node.binary {
-            Binary::InTree => None,
-            Binary::Path(path) => Some(path.as_path()),
-        }));
-        gaps.extend(missing.into_iter().map(Path::display).map(|path| format!(
-            "the backups do not include {path}. Put it on each host, or pass `--copy FILE={path}` to `restore`"
-        )));
+        let (ca, trusted) = (self.fingerprint.as_deref(), fingerprints(&self.kit.ca_bundle));
+        let is_stored = |path: &Path| {
+            rebuild_check::secrets(spec).contains(path)
+                && environment.disk.exists(&copies.local(path)).unwrap_or(false)
+        };
+        gaps.extend(
+            rebuild_check::missing(spec, ca, &trusted, is_stored).iter().filter_map(advice),
+        );
         let disk = &*environment.disk;
         let select = |url: &StoreUrl, file: &Path| {
             Selection::load(std::slice::from_ref(url), disk, file, &environment.variables)
@@ -277,6 +281,18 @@ impl Recovered {
         }
         Ok(gaps)
     }
+}
+
+/// How to supply a file that the backups lack.
+fn advice(item: &Missing) -> Option<String> {
+    let path = item.path()?.display();
+    Some(match item {
+        Missing::Hook(_) => format!("{item}. Install it on each host"),
+        Missing::NodeFile(_) => format!(
+            "{item}. Put it on the hosts, or pass `--copy FILE={path}` to `restore`, or `--copy FILE=HOST:{path}` for one host"
+        ),
+        _ => format!("{item}. Put it on each host, or pass `--copy FILE={path}` to `restore`"),
+    })
 }
 
 /// Fails unless some state is readable. It need not be the latest, because `restore` can select another.

@@ -9,7 +9,10 @@ use pki::{
     ledger::Ledger,
     store::{AUTHORITY, Store},
 };
-use spec::{ClusterSpec, Loaded, tls::BUNDLE_FILE};
+use spec::{
+    ClusterSpec, Loaded,
+    tls::{BUNDLE_FILE, bare},
+};
 use tonic::transport::Channel;
 use wire::agentpb::{CertificatesRequest, RecoverRequest, agent_client::AgentClient};
 
@@ -104,11 +107,11 @@ impl Rebuild<'_> {
         if let Some(outcome) = Box::pin(self.resume(reporter)).await? {
             return Ok(outcome);
         }
-        let (stored, _, unreadable) = self.open()?;
+        let (stored, kit, unreadable) = self.open()?;
         if let Some(text) = unreadable {
             reporter.error(&format!("warning: {text}"));
         }
-        self.check_lost().await?;
+        self.check_lost(&kit).await?;
         let job = Job { arguments, spec, backups: &stored.backups, is_new: true, environment };
         let (source, file) = job.announce_without_agent(job.select()?, reporter)?;
         warnings::require_auth(&source, spec, arguments)?;
@@ -239,15 +242,20 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    async fn check_lost(&self) -> Result<(), Failure> {
+    async fn check_lost(&self, kit: &RebuildKit) -> Result<(), Failure> {
         let disk = &*self.environment.disk;
         let bundle = disk::read(disk, &self.pending.pki.join(AUTHORITY).join(BUNDLE_FILE))?;
         let authorities = tls::authority::parse_all(&String::from_utf8_lossy(&bundle));
-        let new =
-            Vec::from_iter(self.pending.new_issuers(disk)?.into_iter().map(|(serial, _)| serial));
+        let (new, hosts): (Vec<_>, Vec<_>) = self.pending.new_issuers(disk)?.into_iter().unzip();
         let addresses = &self.pending.addresses | &survivors::addresses(self.spec);
         let credentials = connect::credentials(self.spec, &self.arguments.source.agent_options)?;
-        survivors::check(&self.spec.name, &addresses, &authorities, &new, credentials).await
+        survivors::check(&self.spec.name, &addresses, &authorities, &new, credentials).await?;
+        let old = spec::parse(kit.spec_source.as_ref(), &kit.spec)?.spec;
+        if old.pki.is_some() {
+            return Ok(());
+        }
+        let own = survivors::peers(self.spec, |host| hosts.iter().any(|it| it == bare(host)));
+        survivors::check_closed(&self.spec.name, &(&survivors::peers(&old, |_| true) - &own)).await
     }
 
     /// Repeats the search for the old cluster once the hosts are set up, and saves its last records.
@@ -261,7 +269,7 @@ impl Rebuild<'_> {
         if let Some(user) = new.iter().find_map(|address| tunnel::user(address)) {
             self.pending.addresses.difference(&new).for_each(|old| tunnel::route(old, Some(&user)));
         }
-        self.check_lost().await?;
+        self.check_lost(&kit).await?;
         let Environment { disk, clock, .. } = self.environment;
         merge_records(&Store::open(disk.clone(), &self.pending.pki, &**clock)?, &kit).map(drop)
     }

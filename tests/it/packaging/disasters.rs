@@ -1,5 +1,5 @@
-//! Disasters on clusters from `init`, up to the loss of every machine. The scenarios are in
-//! tests/system/disasters.sh.
+//! Disasters, up to the loss of every machine. The scenarios are in tests/system/disasters.sh and
+//! tests/system/adopted.sh.
 
 use anyhow::Result;
 
@@ -46,4 +46,14 @@ fn soak_joined_hosts_are_rebuilt_twice_after_a_ca_rotation() -> Result<()> {
 #[test]
 fn soak_production_is_copied_to_staging_and_refreshed() -> Result<()> {
     with_s3_server("staging")
+}
+
+#[test]
+fn soak_an_adopted_cluster_without_tls_is_rebuilt() -> Result<()> {
+    run_in_containers("adopted.sh", "plain", "")
+}
+
+#[test]
+fn soak_an_adopted_cluster_is_rebuilt_with_its_own_certificates_and_password() -> Result<()> {
+    run_in_containers("adopted.sh", "secured", "")
 }

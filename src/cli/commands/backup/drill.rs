@@ -113,7 +113,8 @@ fn print(report: &DrillReport, ui: &mut Ui) {
         ui.line(&format!("backup    {backup}, keys: {backup_keys}, {verified}"));
         ui.line(&format!("restored  revision {revision} of {}, {age} old", time(restored.at_ms)));
     }
-    if let Some(KitReport { written_ms, spec_revision, revocations, ca_fingerprint }) = &report.kit
+    if let Some(KitReport { written_ms, spec_revision, revocations, ca_fingerprint, .. }) =
+        &report.kit
     {
         let written = time(*written_ms);
         ui.line(&format!(

@@ -12,15 +12,24 @@ use host::FoundMember;
 use spec::{ClusterSpec, host_and_port};
 
 use super::{
-    Prepared, Setup, SshOptions, agents::Agents, decide, execute::AFTER_MAX, install, prepare,
-    probe::ProbeRequest, prober::Prober, programs::Programs, read_programs, report::note,
-    session::Session, survey::survey,
+    Prepared, Setup, SshOptions,
+    agents::Agents,
+    decide,
+    execute::AFTER_MAX,
+    install, prepare,
+    probe::ProbeRequest,
+    prober::Prober,
+    programs::Programs,
+    read_programs,
+    report::note,
+    session::{SCRIPT_MAX, Session},
+    survey::survey,
 };
 use crate::{
     connect::options::AgentOptions,
     environment::Environment,
     outcome::{Failure, REFUSED, USAGE},
-    provision::enrol::tokens::PKI_DIR,
+    provision::{enrol::tokens::PKI_DIR, workstation::copies_of},
     reporter::{Output, Reporter},
 };
 
@@ -65,12 +74,38 @@ impl Adoption<'_> {
         let Some(user) = &self.options.ssh else { return Ok(Prepared::default()) };
         let session =
             Session { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
-        let members = self.discover(session, &read_programs(self.options, environment)?).await?;
+        let members =
+            self.discover(session.clone(), &read_programs(self.options, environment)?).await?;
         let spec = self.enrolment_spec(&members)?;
         let setup = Setup::new(&spec, self.options, self.agent_options, self.output);
         let files = &self.files(&members)?;
         let setup = Setup { files, is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
-        Box::pin(prepare(setup, environment, reporter)).await
+        let prepared = Box::pin(prepare(setup, environment, reporter)).await?;
+        if let Some((host, _)) =
+            members.first().filter(|_| prepared.has("enrol") && !self.is_dry_run)
+        {
+            let session = Session { host: host.clone(), ..session };
+            if let Err(cause) = Box::pin(self.keep_password(&spec, &session, environment)).await {
+                reporter.error(&format!(
+                    "warning: cannot keep a copy of the manager's password file: {}",
+                    cause.text
+                ));
+            }
+        }
+        Ok(prepared)
+    }
+
+    /// Copies the manager's password file from a host, because new hosts and a rebuild need it.
+    async fn keep_password(
+        &self,
+        spec: &ClusterSpec,
+        session: &Session,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let auth = self.existing_spec()?.and_then(|it| it.auth).or_else(|| spec.auth.clone());
+        let Some(path) = auth.map(|it| it.password_file) else { return Ok(()) };
+        let content = read_remote(session, &path).await.map_err(Failure::failed)?;
+        Ok(copies_of(spec)?.write(&*environment.disk, &path, content.as_bytes())?)
     }
 
     /// Restarts the agents on `hosts` one at a time, so that the nodes that they start inherit the
@@ -218,6 +253,13 @@ impl Adoption<'_> {
         };
         Ok(spec::parse(self.file, &text).map_err(unsupported)?.spec)
     }
+}
+
+/// Reads a small text file on a host.
+async fn read_remote(session: &Session, path: &Path) -> Result<String, String> {
+    let path = path.to_string_lossy();
+    let output = session.run(r#"head -c 1048576 -- "$1""#, &[&path], &[], SCRIPT_MAX).await;
+    output.map_err(|error| format!("cannot read {path}: {error}"))
 }
 
 fn is_loopback(host: &str) -> bool {

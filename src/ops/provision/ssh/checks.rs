@@ -7,7 +7,10 @@ use std::{
 
 use spec::{Binary, ClusterSpec, NodeSpec, host_and_port, tls::bare};
 
-use super::probe::{ProbeRequest, ProbeResponse};
+use super::{
+    node_files,
+    probe::{ProbeRequest, ProbeResponse},
+};
 
 const MIB: u64 = 1024 * 1024;
 /// A member preallocates two WAL segments of 64 MiB.
@@ -70,10 +73,14 @@ pub(super) fn request(spec: &ClusterSpec, host: &str, has_agent: bool) -> ProbeR
         request.space.extend(backup.to.iter().cloned());
         let secrets = backup.key_file.iter().chain(&backup.credentials_file).cloned();
         if backup.include_ca {
-            request.stored.extend(secrets.clone());
+            request
+                .stored
+                .extend(secrets.clone().chain(spec.auth.iter().map(|it| it.password_file.clone())));
         }
         request.files.extend(secrets);
     }
+    request.files.extend(node_files::paths(spec, Some(host)));
+    request.files.extend(spec.auth.iter().map(|auth| auth.password_file.clone()));
     request.user = spec.user.clone().filter(|user| user != SERVICE_USER);
     ProbeRequest { listen: listen.into_iter().collect(), ..request }
 }

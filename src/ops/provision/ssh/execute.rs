@@ -67,7 +67,13 @@ impl Execution<'_> {
 
     async fn copy(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
         for (upload, replaced) in &host.transfer.copies {
-            let copied = transfer::copy(&host.session, upload, replaced.as_deref()).await;
+            let copied = transfer::copy(
+                &host.session,
+                upload,
+                replaced.as_deref(),
+                self.spec.user.as_deref(),
+            )
+            .await;
             let path = upload.path.display();
             copied.map_err(|error| format!("cannot copy {path}: {error}"))?;
             note(reporter, self.output, &format!("{}: copied {path}", host.name()));

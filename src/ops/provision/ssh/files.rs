@@ -2,10 +2,11 @@
 //! I/O.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
+use agent::rebuild_check::node_files;
 use base::versions::{self, Release};
 use spec::{Binary, ClusterSpec};
 use toml_edit::{Array, DocumentMut, Item, Value};
@@ -18,6 +19,8 @@ pub(super) enum Kind {
     Binary,
     BackupKey,
     Credentials,
+    /// A file that only a node reads. If it is for one host, has the index of that host's first node.
+    NodeFile(Option<usize>),
 }
 
 /// A file of `--copy`, or a secret or binary from the PKI directory.
@@ -34,7 +37,7 @@ pub(super) struct Upload {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FileError {
     #[error(
-        "it must match exactly one `binary`, backup `key-file`, `credentials-file` or `password-file` of the spec, which has {0:?}. Edit the spec, or pass `--copy FILE=PATH` with one of these paths"
+        "it must match exactly one `binary`, backup `key-file`, `credentials-file`, `password-file` or node's file of the spec, which has {0:?}. Edit the spec, or pass `--copy FILE=PATH` with one of these paths"
     )]
     NoDestination(Vec<PathBuf>),
     #[error("it is {machine}, but the file for {} is not. Also pass `--copy` with a build for this host", path.display())]
@@ -45,6 +48,10 @@ pub(super) enum FileError {
     OtherBinary(PathBuf),
     #[error("{} holds other keys, which existing backups may need. Add them to your file, and set `key-file` to a new path", .0.display())]
     OtherKey(PathBuf),
+    #[error(
+        "{0} has other content. To replace it, pass `--copy FILE=HOST:{0}` with this host's address"
+    )]
+    OtherNodeFile(String),
     #[error("the file for {} does not report an etcd version. Pass the `etcd` of a release", .0.display())]
     NotEtcd(PathBuf),
     #[error("`etcd-version` is {desired}, but {} is etcd {found}. Set `etcd-version = \"{found}\"`, or use an etcd {desired}", path.display())]
@@ -87,7 +94,11 @@ pub(super) fn resolve<'a>(
     });
     match (matches.next(), matches.next()) {
         (Some((path, kind)), None) => Ok((local, path, *kind)),
-        _ => Err(FileError::NoDestination(all.keys().map(PathBuf::from).collect())),
+        _ => {
+            let of_nodes =
+                BTreeSet::from_iter(spec.nodes.iter().flat_map(|node| node_files(spec, node)));
+            Err(FileError::NoDestination(all.keys().map(PathBuf::from).chain(of_nodes).collect()))
+        }
     }
 }
 
@@ -115,7 +126,10 @@ impl Upload {
         match (present, self.kind) {
             (Some(sum), _) if sum == self.content.sha256 => Ok(false),
             (Some(_), _) if self.stored.is_some() => Ok(false),
-            (None, _) | (_, Kind::Credentials) => Ok(true),
+            (None, _) | (_, Kind::Credentials | Kind::NodeFile(Some(_))) => Ok(true),
+            (_, Kind::NodeFile(None)) => {
+                Err(FileError::OtherNodeFile(self.path.display().to_string()))
+            }
             (_, Kind::Binary) => Err(FileError::OtherBinary(self.path.clone())),
             (_, Kind::BackupKey) => Err(FileError::OtherKey(self.path.clone())),
         }

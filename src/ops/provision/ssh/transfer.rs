@@ -11,6 +11,7 @@ use super::{
     binaries,
     files::{self, FileError, Kind, Upload},
     install::STAGE,
+    node_files,
     programs::Program,
     session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
     survey::Survey,
@@ -36,8 +37,8 @@ export ETCD_UNSUPPORTED_ARCH=arm64
 store etcd "$2" "$3"
 chmod 755 "$stage/etcd"
 "$stage/etcd" --version </dev/null || { echo "the file for $4 does not run on this host" >&2; exit 1; }"#;
-/// Takes the directory, path, size, checksum, mode, and the checksum of the file to replace. That
-/// file's owner and mode are kept.
+/// Takes the directory, path, size, checksum, mode, the checksum of the file to replace, and an owner
+/// other than root. A replaced file's owner and mode are kept.
 const PUT: &str = r#"
 store file "$3" "$4"
 if [ -e "$2" ]; then
@@ -46,6 +47,7 @@ if [ -e "$2" ]; then
     chmod --reference="$2" "$stage/file"
 else
     chmod "$5" "$stage/file"
+    [ -z "$7" ] || chown -- "$7" "$stage/file"
 fi
 sync "$stage/file"
 mv -fT "$stage/file" "$(readlink -f "$2")"
@@ -80,6 +82,9 @@ pub(super) fn read(
     reporter: &mut dyn Reporter,
 ) -> Result<Vec<Upload>, Failure> {
     let read = |argument: &String| {
+        if let Some(upload) = node_files::read(spec, argument) {
+            return upload;
+        }
         let unusable =
             |cause: String| Failure::new(USAGE, format!("cannot copy {argument}: {cause}"));
         let (local, path, kind) =
@@ -148,7 +153,8 @@ pub(super) fn keep(
     }
     let has_archive = spec.backup.iter().any(|it| it.include_ca) && Ledger::find(spec)?.is_some();
     let copies = copies_of(spec)?;
-    for upload in uploads.iter().filter(|it| it.kind != Kind::Binary && it.stored.is_none()) {
+    let is_secret = |it: &Upload| matches!(it.kind, Kind::BackupKey | Kind::Credentials);
+    for upload in uploads.iter().filter(|it| is_secret(it) && it.stored.is_none()) {
         if has_archive || copies.local(&upload.path).exists() {
             copies.write(disk, &upload.path, &upload.content.bytes)?;
         }
@@ -166,7 +172,7 @@ fn differs(upload: &Upload, local: &Path) -> String {
         Kind::Credentials => {
             format!("{text}, or replace the host's file with `--copy {local}={path}`")
         }
-        Kind::BackupKey => text,
+        Kind::BackupKey | Kind::NodeFile(_) => text,
         Kind::Binary => format!(
             "{path} differs from {local}, which new hosts receive. If the host's binary is the right one, delete that copy"
         ),
@@ -186,7 +192,7 @@ impl<'a> Transfer<'a> {
         // The files that the store credentials refer to must arrive before them.
         let in_spec = files::expected(spec, None);
         let mut all = Vec::from_iter(uploads.iter().map(|it| (it.path.as_path(), it.kind)));
-        all.retain(|(path, _)| !in_spec.contains_key(path));
+        all.retain(|(path, kind)| *kind == Kind::Credentials && !in_spec.contains_key(path));
         all.extend(files::expected(spec, Some(&session.host)));
         for (path, kind) in all {
             let name = path.to_string_lossy();
@@ -220,6 +226,15 @@ impl<'a> Transfer<'a> {
             }
             program.map_or(Ok(()), |program| files::check_version(spec, path, program))?;
         }
+        for upload in node_files::select(spec, uploads, &session.host)? {
+            let output =
+                session.run(CHECKSUM, &[&upload.path.to_string_lossy()], &[], SCRIPT_MAX).await?;
+            let present = output.split_whitespace().next();
+            if upload.is_needed(present)? {
+                transfer.copies.push((upload, present.map(str::to_owned)));
+            }
+            named.push(upload);
+        }
         // `join` writes the lists of a host that is not configured yet.
         if !named.is_empty() && survey.configured_as.is_some() {
             let before = session.run(r#"cat "$1""#, &[CONFIG], &[], SCRIPT_MAX).await?;
@@ -234,18 +249,20 @@ impl<'a> Transfer<'a> {
     pub(super) async fn allow(&self, session: &Session) -> Result<(), SshError> {
         let Some((config, before)) = &self.config else { return Ok(()) };
         session.run(MARK_RESTART, &[], &[], SCRIPT_MAX).await?;
-        put(session, Path::new(CONFIG), config, "644", before).await
+        put(session, Path::new(CONFIG), config, ("644", ""), before).await
     }
 }
 
-/// Copies one element of [`Transfer::copies`].
+/// Copies one element of [`Transfer::copies`]. `user` runs the nodes.
 pub(super) async fn copy(
     session: &Session,
     upload: &Upload,
     replaced: Option<&str>,
+    user: Option<&str>,
 ) -> Result<(), SshError> {
     let mode = if upload.kind == Kind::Binary { "755" } else { "600" };
-    put(session, &upload.path, &upload.content, mode, replaced.unwrap_or_default()).await
+    let owner = user.filter(|_| matches!(upload.kind, Kind::NodeFile(_))).unwrap_or_default();
+    put(session, &upload.path, &upload.content, (mode, owner), replaced.unwrap_or_default()).await
 }
 
 async fn try_binary(
@@ -264,11 +281,11 @@ async fn put(
     session: &Session,
     path: &Path,
     Program { bytes, sha256 }: &Program,
-    mode: &str,
+    (mode, owner): (&str, &str),
     replaced: &str,
 ) -> Result<(), SshError> {
     let (dir, path) = (path.parent().unwrap_or(path).to_string_lossy(), path.to_string_lossy());
-    let arguments = [&*dir, &*path, &bytes.len().to_string(), sha256, mode, replaced];
+    let arguments = [&*dir, &*path, &bytes.len().to_string(), sha256, mode, replaced, owner];
     let script = format!("mkdir -p \"$1\"{STAGE}{PUT}");
     session.run(&script, &arguments, &[bytes], COPY_MAX).await.map(drop)
 }
