@@ -18,8 +18,8 @@ use crate::{connection::Connection, error::ClientError};
 const METADATA: &str = "token";
 const CALL: &str = "authenticate";
 /// etcd's errors for a token that is missing, unknown, or older than the last change of users.
-const WANTS_TOKEN: [&str; 3] =
-    ["user name is empty", "invalid auth token", "revision of auth store is old"];
+const WANTS_TOKEN: [&str; 3] = ["user name is empty", "invalid auth token", OLD_REVISION];
+const OLD_REVISION: &str = "revision of auth store is old";
 /// etcd's errors for a user that may not make a call.
 const DENIES_USER: [&str; 2] = ["permission denied", "user name not found"];
 /// etcd's error for a login while authentication is disabled.
@@ -161,6 +161,11 @@ impl Credential {
 pub(crate) fn wants_token(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { message, .. }
         if WANTS_TOKEN.iter().any(|words| message.contains(words)))
+}
+
+/// Whether users or roles changed after the member identified the caller. Such a call had no effect.
+pub(crate) fn is_overtaken(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { message, .. } if message.contains(OLD_REVISION))
 }
 
 /// Whether the member rejected a call other than a login because its user is unknown or lacks a permission.

@@ -15,7 +15,7 @@ use wire::etcdserverpb::{
 };
 
 use crate::{
-    auth::{Bearer, Credential, Token, denies_user, is_of_learner, wants_token},
+    auth::{Bearer, Credential, Token, denies_user, is_of_learner, is_overtaken, wants_token},
     dial::{Dialer, on_socket},
     error::{Advice, ClientError, from_status},
 };
@@ -180,6 +180,8 @@ impl Client {
         let mut token = self.credential.as_ref().and_then(|credential| credential.token());
         for _ in 0..RENEWALS_MAX {
             match connection.call(name, request(connection.bearing(token.clone()))).await {
+                // A certificate's user needs no login. The member identifies it again.
+                Err(error) if self.credential.is_none() && is_overtaken(&error) => continue,
                 Err(error) if wants_token(&error) => {}
                 // Without a token, etcd takes the user from the client's certificate.
                 Err(error)
@@ -312,6 +314,18 @@ mod tests {
         let error = client.status().await.unwrap_err();
         assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
         assert_eq!(error.advice(), Advice::Retry);
+    }
+
+    #[tokio::test]
+    async fn a_certificate_user_repeats_a_call_that_a_change_of_users_overtook() {
+        let client = Client::new(&["http://127.0.0.1:1"], ClientOptions::default()).unwrap();
+        let answer_after = async |message: &str| {
+            let mut answers = vec![Ok(Response::new(())), Err(Status::invalid_argument(message))];
+            client.call("test", |_| std::future::ready(answers.pop().unwrap())).await.map(drop)
+        };
+        answer_after("etcdserver: revision of auth store is old").await.unwrap();
+        let anonymous = answer_after("etcdserver: user name is empty").await;
+        assert!(matches!(anonymous, Err(ClientError::NoUser)), "{anonymous:?}");
     }
 
     #[tokio::test]

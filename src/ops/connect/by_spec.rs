@@ -26,6 +26,7 @@ use crate::{
 
 const START_AGENTS: &str = "Start the agent on each host, as root:\n  service etcd start\n\
     If it does not start, run `etcd-manager doctor --local` there.\n\
+    If a colleague has moved the members, update the spec file instead, for example with `git pull`.\n\
     If the hosts are permanently lost, see docs/handbook/disasters.md";
 
 /// No agent was found.
