@@ -23,6 +23,8 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const WAIT_MAX: Duration = Duration::from_secs(180);
 /// Patroni logs this after each renewal of its leader lock.
 const RENEWED: &str = "the leader with the lock";
+/// Patroni logs this for each failed renewal that `failsafe_mode` covers.
+const FAILSAFE: &str = "because failsafe mode is enabled";
 /// PostgreSQL refuses to run as root. The PID namespace ends it together with Patroni.
 const LAUNCH: &str = "--pid --ipc --fork --kill-child --mount-proc \
     setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep python3 -m patroni";
@@ -185,5 +187,20 @@ fn stays_writable_during_a_rotation(server: Kind) -> Result<()> {
     was_never_demoted()?;
     // Stock etcd has kept the connections with the revoked certificate until now.
     hosts.succeed(&["restart", "--all"])?;
+    was_never_demoted()?;
+
+    // Only now, because `failsafe_mode` would hide a failure of the steps above.
+    hosts.succeed(&["ctl", "put", "/service/main/config", r#"{"failsafe_mode":true}"#])?;
+    was_never_demoted()?;
+    hosts.succeed(&["stop", "--yes"])?;
+    until_blocking(WAIT_MAX, "Patroni does without etcd", || {
+        ensure!(
+            patroni.process.log().matches(FAILSAFE).count() >= 3,
+            "{}",
+            patroni.process.log_tail()
+        );
+        Ok(())
+    })?;
+    hosts.succeed(&["start"])?;
     was_never_demoted()
 }
