@@ -34,9 +34,11 @@ reports() { on 9 etcd-manager status --output json | tr -d ' \n' | grep -q "\"re
 
 plain() {
     start 1 2
-    run_etcd 1 http m1=http://10.0.0.1:2380 --initial-cluster-token prod
+    run_etcd 1 http m1=http://10.0.0.1:2380
     eventually "etcd serves" on 9 etcdctl --endpoints 10.0.0.1:2379 put key value
-    expect 0 adopt --endpoints http://10.0.0.1:2379 --ssh root
+    expect 2 adopt --endpoints http://10.0.0.1:2379 --ssh root --name 'a b'
+    expect 0 adopt --endpoints http://10.0.0.1:2379 --ssh root --name prod
+    expect 5 adopt --endpoints http://10.0.0.1:2379 --ssh root --name other
     expect 0 backup setup /mnt/nas/etcd --ssh root; mentions 'can be rebuilt'
     replace_workstation
     expect 0 backup verify "${from[@]}"

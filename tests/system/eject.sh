@@ -3,7 +3,7 @@
 #
 # Usage, as root: eject.sh SCENARIO PROGRAMS ETCD
 #
-# SCENARIO is round_trip, patroni or manual. PROGRAMS is the directory of our three programs, and ETCD that of a stock etcd and etcdctl.
+# SCENARIO is round_trip, original, patroni or manual. PROGRAMS is the directory of our three programs, and ETCD that of a stock etcd and etcdctl.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3")
 repository=$(dirname "$(realpath "$0")")/../..
@@ -134,6 +134,56 @@ round_trip() {
     ctl get --prefix /w/ --keys-only >"$work/keys" && [ -s "$work/acknowledged" ] || failed "nothing was written"
     ! grep -vxFf "$work/keys" "$work/acknowledged" || failed "acknowledged writes are lost"
     [ "$(ctl member list)" = "$members" ] || failed "the members have changed"
+}
+
+is_revoked() {
+    ! on 9 etcdctl --endpoints "https://10.0.0.$1:2379" --cacert old/ca.pem --cert old/client.pem --key old/client-key.pem get /app/key
+}
+
+# The original spec and CA give the managed cluster back.
+original() {
+    local members adopt=(adopt --endpoints https://10.0.0.1:2379 --ssh root)
+    create 1 2 3
+    start 4
+    printf '[apply]\nprotect = true\n' >>"$home/cluster.toml"
+    expect 0 apply
+    expect 0 backup setup /mnt/nas/etcd --ssh root --yes
+    expect 0 user add app --prefix /app/
+    expect 0 user add old --prefix /app/
+    cp -r "$home/pki/people/old" "$home"
+    ! is_revoked 1 || failed "the certificate does not work before its revocation"
+    # Only the members know of the revocation, as if a colleague had made it.
+    cp -r "$home/pki" "$work/pki"
+    expect 0 pki revoke old
+    members=$(ctl member list)
+    expect 0 eject --ssh root --confirm prod
+    expect 0 uninstall 10.0.0.{1,2,3} --ssh root --yes
+    expect 0 context remove prod
+    cp "$work/pki/ca/issued.json" "$home/pki/ca"
+    ctl put /app/key unmanaged || failed "the ejected cluster does not serve"
+
+    mkdir "$home/clone"; cp "$home/cluster.toml" "$home/clone"
+    expect 5 "${adopt[@]}" clone/cluster.toml; mentions "member's CA"
+    sed 's/10.0.0.3/10.0.0.4/' "$home/cluster.toml" >"$home/outdated.toml"
+    expect 5 "${adopt[@]}" outdated.toml; mentions 'n3 on 10.0.0.3'
+    untouched 4
+    expect 0 "${adopt[@]}"; mentions 'etcd-manager apply'
+    expect 0 apply
+    eventually "the cluster is healthy" healthy 3
+    [ "$(ctl member list)" = "$members" ] || failed "the members have changed"
+    for at in 1 2 3; do
+        on $at rm -r /etc/etcd/prod
+        is_revoked $at || failed "host $at admits a revoked certificate"
+    done
+    expect 0 ctl --client app get /app/key; mentions unmanaged
+    expect 0 user rotate app
+    expect 0 member move n3 --host 10.0.0.4 --ssh root --yes
+    expect 0 backup create
+    eventually "the cluster can be rebuilt" on 9 sh -c 'etcd-manager status | grep "can be rebuilt"'
+    expect 0 backup verify --from /mnt/nas/etcd --key-file offline.key; mentions continues
+    endpoints=https://10.0.0.1:2379,https://10.0.0.4:2379
+    power_cycle 1
+    is_revoked 4 || failed "the new host admits a revoked certificate"
 }
 
 sql() { "$postgres/psql" -XAtq -h "$work/pg" -U postgres -c "$1"; }

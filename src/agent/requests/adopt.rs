@@ -5,7 +5,7 @@ mod identity;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use base::{ClusterId, Epoch, MemberId};
@@ -16,6 +16,7 @@ use uuid::Uuid;
 use wire::agentpb::AdoptRequest;
 
 use crate::{
+    certificate_dirs,
     cluster::AgentContext,
     group_membership::form_group::{self, FormError},
     hosts::{self, Draft},
@@ -56,6 +57,8 @@ pub(crate) enum AdoptError {
     NoLocalMember { host: String, problems: Vec<String> },
     #[error("{0}")]
     MemberList(String),
+    #[error("cannot take over the members' revocation list: {0}")]
+    Revocations(String),
     #[error("cannot log in to the cluster: {0}")]
     Login(#[from] host::MemberListError),
     #[error("{}", .0.join("; "))]
@@ -102,8 +105,8 @@ pub(crate) async fn record(
     if request.stopped {
         identity::check_programs(&answers)?;
     }
-    let members = match members(cluster, spec, held.id).await {
-        Err(_) if request.stopped => held.members(spec),
+    let (members, revoked) = match members(cluster, spec, held.id).await {
+        Err(_) if request.stopped => (held.members(spec), Vec::new()),
         listed => listed?,
     };
     compare(&held, &members)?;
@@ -119,6 +122,14 @@ pub(crate) async fn record(
     check_start(spec, &observation, &state, &lineage)?;
     if request.dry_run {
         return Ok(());
+    }
+    // An ejected member has its own copy of the list. The agents share what this host's list gains.
+    if spec.renewal.is_some() && !revoked.is_empty() {
+        let settings = &cluster.host.settings;
+        for dir in certificate_dirs::all(cluster, Some(spec)) {
+            tls::issuer::revoke(&*settings.disk, &dir, &revoked, settings.clock.wall())
+                .map_err(|error| AdoptError::Revocations(error.to_string()))?;
+        }
     }
     commit_soon(cluster, Entry::Adopted { lineage }).await?;
     Ok(())
@@ -213,12 +224,13 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptErro
     }
 }
 
-/// Fetches the member list from a member on this host.
+/// Fetches the member list from a member on this host. Also returns the serial numbers that it
+/// rejects, if its revocation list is from a manager.
 async fn members(
     cluster: &AgentContext,
     spec: &ClusterSpec,
     id: ClusterId,
-) -> Result<Vec<Member>, AdoptError> {
+) -> Result<(Vec<Member>, Vec<String>), AdoptError> {
     let trusted = spec.nodes.iter().find_map(|node| node.environment.get(MANAGER_TRUSTS));
     let disk = &*cluster.host.settings.disk;
     let host = &cluster.host;
@@ -233,7 +245,9 @@ async fn members(
     if member.needs_login {
         host::check_login(host, &member.node, trusted.as_ref(), spec.auth.as_ref()).await?;
     }
-    member.members.map_err(AdoptError::MemberList)
+    let dir = member.node.flags.get("peer-crl-file").and_then(|file| Path::new(file).parent());
+    let revoked = dir.map(tls::issuer::revoked_serials).unwrap_or_default();
+    Ok((member.members.map_err(AdoptError::MemberList)?, revoked))
 }
 
 /// Checks that the spec and the member list agree on every name and ID.

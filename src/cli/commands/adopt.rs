@@ -25,6 +25,7 @@ use self::{
     draft::Draft,
     gather::{Adoptee, gather},
 };
+use super::init::cluster_name;
 use crate::{
     options::{AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
     requests::require_applied,
@@ -49,6 +50,9 @@ pub(crate) struct Adopt {
         default_value = LOCAL_ENDPOINT
     )]
     endpoints: Vec<String>,
+    /// Name of the cluster in the generated spec; by default derived from --initial-cluster-token
+    #[arg(long, value_name = "NAME", value_parser = cluster_name, conflicts_with_all = ["undo", "stopped"])]
+    name: Option<String>,
     /// Print the spec, describe the adoption on standard error, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -91,7 +95,9 @@ pub(crate) async fn run(
     if arguments.stopped {
         return adopt_stopped(arguments, environment, ui).await;
     }
+    draft::check_name(arguments)?;
     let adoption = Adoption {
+        name: arguments.name.as_deref(),
         file: &std::path::absolute(arguments.spec.file())?,
         endpoints: &arguments.endpoints,
         trusted: arguments.trusted_ca_file.as_deref(),
@@ -134,9 +140,7 @@ pub(crate) async fn run(
             Box::pin(check_rights(&mut agent, ui)).await;
             let hosts = hosts_with_units(&members);
             Box::pin(adoption.restart_agents(&draft.loaded.spec, &hosts, ui)).await?;
-            if draft.is_new {
-                ui.error("The spec keeps the running settings. To add the protection of a cluster from `init`, see docs/guides/setup/adopt.md#after-the-adoption");
-            }
+            draft.next_step(&members).iter().for_each(|text| ui.error(text));
         }
         (agent, outcome)
     };

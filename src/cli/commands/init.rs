@@ -214,6 +214,17 @@ fn plan_backups(
     Ok(Some(BackupSetup::plan(&before, request, &*environment.disk)?))
 }
 
+/// Validates a cluster's name from the command line.
+pub(super) fn cluster_name(name: &str) -> Result<String, String> {
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_legal) {
+        return Ok(name.to_owned());
+    }
+    Err(format!(
+        "invalid cluster name {name:?}: use letters, digits, `.`, `_` and `-`, and start with a letter or digit"
+    ))
+}
+
 /// Takes the name and hosts from the arguments, or from the terminal, and validates them.
 fn name_and_hosts(init: &Init, ui: &mut Ui) -> Result<(String, Vec<String>), Failure> {
     let usage = |text: String| Failure::new(USAGE, format!("{text}; {HOW}"));
@@ -227,13 +238,7 @@ fn name_and_hosts(init: &Init, ui: &mut Ui) -> Result<(String, Vec<String>), Fai
     if name.parse::<std::net::IpAddr>().is_ok() {
         return Err(usage("the first argument is the cluster's name, not a host".to_owned()));
     }
-    let is_legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_legal) {
-        return Err(usage(format!(
-            "invalid cluster name {name:?}: use letters, digits, `.`, `_` and `-`, and start with \
-             a letter or digit"
-        )));
-    }
+    cluster_name(&name).map_err(usage)?;
     if init.from.is_some() && init.hosts.is_empty() {
         return Ok((name, Vec::new()));
     }

@@ -398,11 +398,19 @@ impl Span {
 
     /// A rebuilt cluster has the same name and key, and starts at a far higher revision. If the two
     /// ran at the same time, it must also have revoked the earlier hosts, which a mere copy has not.
+    /// A cluster that was adopted again has the same CA too, and carries on where the other ended.
     fn continues(&self, earlier: &Self) -> bool {
+        let is_later = self.first.at_s >= earlier.last.at_s;
+        let gap = self.first.revision.saturating_sub(earlier.last.revision);
+        let is_rebuilt = gap >= RESTORE_BUMP && (is_later || self.kit.replaces(&earlier.kit));
+        let cas = self.kit.ca.as_ref().zip(earlier.kit.ca.as_ref());
+        let is_readopted = self.location != earlier.location
+            && is_later
+            && gap >= 0
+            && cas.is_some_and(|(a, b)| a.fingerprint == b.fingerprint);
         self.cluster == earlier.cluster
             && self.recipients.iter().any(|key| earlier.recipients.contains(key))
-            && (self.first.at_s >= earlier.last.at_s || self.kit.replaces(&earlier.kit))
-            && self.first.revision.saturating_sub(earlier.last.revision) >= RESTORE_BUMP
+            && (is_rebuilt || is_readopted)
     }
 }
 
@@ -465,6 +473,27 @@ mod tests {
         assert!(rebuilt.warning_about(&old).contains("HAS RUN"));
         assert!(!rebuilt.warning_about(&span([10, 20], [1, 50])).contains("HAS RUN"));
         assert_eq!(select(&[old, rebuilt]), Some(1));
+    }
+
+    #[test]
+    fn a_cluster_that_was_adopted_again_with_its_ca_is_selected() {
+        let with_ca = |fingerprint: &str, mut span: Span| {
+            let (fingerprint, digest) = (fingerprint.to_owned(), String::new());
+            span.kit.ca = Some(base::certificates::EncryptedCa {
+                fingerprint,
+                recipients: Vec::new(),
+                digest,
+                data: Vec::new(),
+            });
+            Span { location: span.first.to_string(), ..span }
+        };
+        let selected = |ca, times, revisions| {
+            select(&[with_ca("a", span([10, 10], [50, 50])), with_ca(ca, span(times, revisions))])
+        };
+        assert_eq!(selected("a", [30, 40], [50, 60]), Some(1));
+        assert_eq!(selected("b", [30, 40], [50, 60]), None, "another CA");
+        assert_eq!(selected("a", [30, 40], [1, 60]), None, "created empty");
+        assert_eq!(selected("a", [5, 40], [50, 60]), None, "ran alongside");
     }
 
     #[test]

@@ -13,6 +13,11 @@ fn soak_an_ejection_survives_reboots_and_the_cluster_is_adopted_again() -> Resul
 }
 
 #[test]
+fn soak_the_original_spec_and_ca_give_an_ejected_cluster_back() -> Result<()> {
+    run_in_containers("eject.sh", "original", "")
+}
+
+#[test]
 fn soak_the_written_instructions_eject_a_cluster() -> Result<()> {
     run_in_containers("eject.sh", "manual", "")
 }

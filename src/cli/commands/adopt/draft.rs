@@ -57,6 +57,7 @@ impl Draft {
             found: member.found.node.clone(),
         });
         let known = members.iter().find_map(|member| member.found.cluster.as_ref());
+        let known = arguments.name.as_ref().or(known);
         let name = known.cloned().unwrap_or_else(|| name_of(members.iter().map(|it| &it.found)));
         let is_packaged = file.starts_with("/etc") || arguments.ssh.ssh.is_some();
         // Clusters on the same hosts must not share logs, backups or an agent's state.
@@ -104,6 +105,16 @@ impl Draft {
         written.and_then(|()| replace(disk, &self.file, self.loaded.text.as_bytes())).map_err(
             |error| Failure::failed(format!("cannot write {}: {error}", self.file.display())),
         )
+    }
+
+    pub(crate) fn next_step(&self, members: &[Adoptee]) -> Option<&'static str> {
+        if self.is_new {
+            return Some(
+                "The spec keeps the running settings. To add the protection of a cluster from `init`, see docs/guides/setup/adopt.md#after-the-adoption",
+            );
+        }
+        (!was_managed(members))
+            .then_some("Run `etcd-manager apply` to roll out the spec's settings")
     }
 
     /// Describes what happens to each process, now and at its next restart.
@@ -184,6 +195,22 @@ impl Draft {
         }
         Ok(changes)
     }
+}
+
+/// Fails if `--name` contradicts an existing spec, which is used unchanged.
+pub(super) fn check_name(arguments: &Adopt) -> Result<(), Failure> {
+    let file = arguments.spec.file();
+    let exists = fs::metadata(&file).is_ok_and(|found| found.len() > 0);
+    let Some(name) = arguments.name.as_ref().filter(|_| exists) else { return Ok(()) };
+    let found = spec::load(&file)?.spec.name;
+    if found == *name {
+        return Ok(());
+    }
+    let text = format!(
+        "cannot adopt as {name}: {} is used unchanged, and names the cluster {found}. Omit --name, or use another directory",
+        file.display()
+    );
+    Err(Failure::new(REFUSED, text))
 }
 
 /// The path of `etcd-manager` on a member's host, which may differ from that on the workstation.

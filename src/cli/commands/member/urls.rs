@@ -74,7 +74,13 @@ pub(super) fn follow(
             node.flag_keys.get(flag).and_then(|_| node.flags.get(flag)).map_or("", String::as_str);
         let mut hosts = urls.split(',').filter_map(host_and_port).map(|(host, _)| host);
         if hosts.any(|host| is_same(host, &node.host) && !is_loopback(host)) {
-            needed.push(format!("first change the flag `{flag}` in the spec (it is {urls})"));
+            let other = if flag == "listen-metrics-urls" {
+                ", or replace it with `metrics-port`"
+            } else {
+                ""
+            };
+            needed
+                .push(format!("first change the flag `{flag}` in the spec (it is {urls}){other}"));
         }
     }
     if needed.is_empty() {

@@ -1,5 +1,5 @@
 //! `adopt --ssh`: finds the hosts of a running cluster, and gives each an enrolled agent. The agents
-//! use TLS with a new CA; the members' own TLS settings are not changed.
+//! use the CA next to the spec, or a new one; the members' own TLS settings are not changed.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,9 @@ use std::{
 };
 
 use host::FoundMember;
-use spec::{ClusterSpec, host_and_port};
+use pki::store::AUTHORITY;
+use spec::{ClusterSpec, host_and_port, tls::BUNDLE_FILE};
+use tls::authority::{KEY_FILE, fingerprints};
 
 use super::{
     Prepared, Setup, SshOptions,
@@ -29,7 +31,10 @@ use crate::{
     connect::options::AgentOptions,
     environment::Environment,
     outcome::{Failure, REFUSED, USAGE},
-    provision::{enrol::tokens::PKI_DIR, workstation::copies_of},
+    provision::{
+        enrol::tokens::{PKI_DIR, shown},
+        workstation::copies_of,
+    },
     reporter::{Output, Reporter},
 };
 
@@ -41,6 +46,8 @@ pub const PACKAGED_DIR: &str = "/var/lib/etcd-manager";
 pub struct Adoption<'a> {
     /// The spec file, which may not exist yet. The CA is created next to it.
     pub file: &'a Path,
+    /// The name for a generated spec.
+    pub name: Option<&'a str>,
     pub endpoints: &'a [String],
     pub trusted: Option<&'a Path>,
     /// The etcd user and its password file on the hosts.
@@ -76,7 +83,10 @@ impl Adoption<'_> {
             Session { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
         let members =
             self.discover(session.clone(), &read_programs(self.options, environment)?).await?;
-        let spec = self.enrolment_spec(&members)?;
+        let spec = match self.existing_spec()?.filter(|spec| spec.renewal.is_some()) {
+            Some(spec) => self.check_nodes(&spec, &members).map(|()| spec)?,
+            None => self.enrolment_spec(&members)?,
+        };
         let setup = Setup::new(&spec, self.options, self.agent_options, self.output);
         let files = &self.files(&members)?;
         let setup = Setup { files, is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
@@ -191,7 +201,54 @@ impl Adoption<'_> {
             return Err([vec![missing.to_owned()], answer.errors].concat().join("\n"));
         };
         // Once the host has an agent, that agent decides whether the member can be adopted.
-        found.blocker.clone().filter(|_| survey.running.is_none()).map_or(Ok(found), Err)
+        if survey.running.is_none() {
+            found.blocker.clone().map_or(Ok(()), Err)?;
+            self.check_ca(session, &found).await?;
+        }
+        Ok(found)
+    }
+
+    /// With managed TLS, a restart gives a member certificates from the CA next to the spec. Fails
+    /// unless its peers would accept those.
+    async fn check_ca(&self, session: &Session, found: &FoundMember) -> Result<(), String> {
+        let is_managed =
+            self.existing_spec().map_err(|it| it.text)?.is_some_and(|it| it.pki.is_some());
+        let file =
+            found.node.flags.get("peer-trusted-ca-file").filter(|it| is_managed && !it.is_empty());
+        let Some(file) = file else { return Ok(()) };
+        let dir = self.file.with_file_name("pki").join(AUTHORITY);
+        let own = fingerprints(&fs::read_to_string(dir.join(BUNDLE_FILE)).unwrap_or_default());
+        let trusted = fingerprints(&read_remote(session, Path::new(file)).await?);
+        if dir.join(KEY_FILE).exists() && own.first().is_some_and(|ca| trusted.contains(ca)) {
+            return Ok(());
+        }
+        Err(format!(
+            "the spec has managed certificates, but {} does not hold the member's CA with its key. Run the command in the cluster's original directory, or recover that from the backups (docs/reference/eject.md#manage-it-again)",
+            shown(&dir)
+        ))
+    }
+
+    /// Keeps an outdated spec from installing agents on hosts that have left the cluster.
+    fn check_nodes(
+        &self,
+        spec: &ClusterSpec,
+        members: &[(String, FoundMember)],
+    ) -> Result<(), Failure> {
+        let running = BTreeSet::from_iter(members.iter().map(|(_, found)| &*found.node.name));
+        let is_listed = |(host, found): &(String, FoundMember)| {
+            spec.node(&found.node.name).is_some_and(|node| {
+                let mut urls = node.advertise_peer_urls.iter().filter_map(|url| host_and_port(url));
+                node.host == *host || urls.any(|(name, _)| name == host)
+            })
+        };
+        if running.len() == spec.nodes.len() && members.iter().all(is_listed) {
+            return Ok(());
+        }
+        let all =
+            Vec::from_iter(members.iter().map(|(host, it)| format!("{} on {host}", it.node.name)));
+        let reason =
+            format!("the members are {}. Make the spec's nodes match them", all.join(", "));
+        Err(refused(&shown(self.file), &reason))
     }
 
     /// The operator's spec file, if there is one yet.
@@ -216,7 +273,8 @@ impl Adoption<'_> {
         let quoted = |text: &str| serde_json::json!(text);
         let path = |path: &Path| quoted(&path.to_string_lossy());
         let nodes = || members.iter().map(|(_, found)| &found.node);
-        let generated = || name_of(members.iter().map(|(_, found)| found));
+        let derived = || name_of(members.iter().map(|(_, found)| found));
+        let generated = || self.name.map_or_else(derived, str::to_owned);
         let name = self.existing_spec()?.map_or_else(generated, |spec| spec.name);
         let mut text = format!(
             "[cluster]\nname = {}\ndir = \"{PACKAGED_DIR}\"\n[tls]\nmode = \"managed\"\ndir = \"{PKI_DIR}\"\nrenew = true\n",
