@@ -4,6 +4,7 @@
 //! and commits it to the control log. The other agents fetch a copy, and each agent prunes its own
 //! directories. Restoring from the files needs no agent.
 
+mod binaries;
 pub(crate) mod catalog;
 mod check;
 mod conflicts;

@@ -1,5 +1,7 @@
 //! Lists what the backups lack for a rebuild. `status`, the drill and `init --from` all use this
 //! check, so that they agree. Pure.
+//!
+//! Stock etcd is checked where the stores are read, because its copy is not part of the kit.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +10,7 @@ use std::{
 };
 
 use sha2::{Digest, Sha256};
-use spec::{Binary, ClusterSpec, NodeSpec};
+use spec::{ClusterSpec, NodeSpec};
 
 /// Something that a rebuild needs, and that the backups do not provide.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +22,6 @@ pub enum Missing {
     Renewal,
     /// One of [`secrets`], which belong in the CA archive.
     Secret(PathBuf),
-    Binary(PathBuf),
     /// One of [`node_files`].
     NodeFile(PathBuf),
     Hook(PathBuf),
@@ -41,12 +42,7 @@ pub fn missing(
         Some(_) => all.extend(secrets(spec).into_iter().map(|it| Missing::Secret(it.to_owned()))),
     }
     all.extend((spec.pki.is_some() && spec.renewal.is_none()).then_some(Missing::Renewal));
-    for node in &spec.nodes {
-        if let Binary::Path(path) = &node.binary {
-            all.insert(Missing::Binary(path.clone()));
-        }
-        all.extend(node_files(spec, node).into_iter().map(Missing::NodeFile));
-    }
+    all.extend(spec.nodes.iter().flat_map(|node| node_files(spec, node)).map(Missing::NodeFile));
     let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
     all.extend(hooks.into_iter().flatten().map(|hook| Missing::Hook(hook.program.clone())));
     all.retain(|it| !it.path().is_some_and(&is_stored));
@@ -74,9 +70,7 @@ impl Missing {
     pub fn path(&self) -> Option<&Path> {
         match self {
             Self::Ca | Self::CurrentCa | Self::Renewal => None,
-            Self::Secret(path) | Self::Binary(path) | Self::NodeFile(path) | Self::Hook(path) => {
-                Some(path)
-            }
+            Self::Secret(path) | Self::NodeFile(path) | Self::Hook(path) => Some(path),
         }
     }
 
@@ -93,7 +87,7 @@ impl Missing {
                 "Copy it from a host to pki/host-files{} on the machine that has the CA, and run `etcd-manager apply`",
                 path.display()
             )),
-            Self::Binary(_) | Self::NodeFile(_) | Self::Hook(_) => None,
+            Self::NodeFile(_) | Self::Hook(_) => None,
         }
     }
 }
@@ -106,7 +100,7 @@ impl fmt::Display for Missing {
             Self::Renewal => f.write_str(
                 "the spec lacks `renew = true` under [tls], so new hosts cannot be enrolled",
             ),
-            Self::Secret(path) | Self::Binary(path) | Self::NodeFile(path) | Self::Hook(path) => {
+            Self::Secret(path) | Self::NodeFile(path) | Self::Hook(path) => {
                 write!(f, "the backups do not include {}", path.display())
             }
         }
@@ -178,7 +172,7 @@ mod tests {
         let all = lacks(tables, Some("f1"), "/etcd");
         assert_eq!(all[0], Missing::Secret("/password".into()));
         assert_eq!(own_files(&all.into_iter().collect()), ["/ca", "/key", "/n.pem"]);
-        assert_eq!(lacks(tables, Some("f1"), "/password")[0], Missing::Binary("/etcd".into()));
+        assert_eq!(lacks(tables, Some("f1"), "/password")[0], Missing::NodeFile("/ca".into()));
     }
 
     #[test]

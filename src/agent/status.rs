@@ -4,6 +4,7 @@
 mod accounts;
 pub(crate) mod advice;
 pub(crate) mod backups;
+mod binaries;
 pub(crate) mod client_certificates;
 pub(crate) mod client_ports;
 mod comparison;

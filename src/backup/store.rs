@@ -4,6 +4,7 @@
 //! manifest is written last, and a backup exists only if it has one. A test restore adds
 //! `ID.verified.json`.
 
+mod binaries;
 mod deltas;
 mod discover;
 mod documents;
@@ -17,6 +18,7 @@ mod survey;
 mod tests;
 mod unmanaged;
 
+pub use binaries::{BINARY_BYTES_MAX, binary_digest};
 pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
 pub use discover::{all_stores_in, stores_at, stores_below, stores_in};
 pub use documents::Backup;

@@ -11,7 +11,7 @@ use ops::{
     outcome::{Failure, NO_QUORUM, OK, Outcome, REFUSED},
     planning::{RenderedPlan, plan_of, source},
     provision::{
-        enrol, lost_cluster, pending_rebuild,
+        digests, enrol, lost_cluster, pending_rebuild,
         ssh::{self, Prepared, Setup},
     },
     reporter::{Output, Reporter},
@@ -123,6 +123,7 @@ pub(crate) async fn apply_loaded(
         Box::pin(certificates::register(&mut agent, &loaded.spec.source, contact, environment, ui))
             .await;
         Box::pin(ca_archive::send::update(&mut agent, &loaded.spec, environment, ui)).await;
+        Box::pin(digests::record_reported(&mut agent, &loaded.spec, &*environment.disk, ui)).await;
     }
     old_agent::check(&mut agent, &loaded.spec, outcome).await
 }
@@ -229,8 +230,14 @@ pub(crate) async fn plan_with_hosts(
 ) -> Result<(Prepared, Option<RenderedPlan>), Failure> {
     let setup = Setup { is_dry_run: true, ..setup };
     let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
-    if prepared.lacks_agents() || prepared.lacks_files() {
+    if prepared.lacks_agents() || prepared.lacks_secrets() {
         return Ok((prepared, None));
     }
-    Ok((prepared, Some(plan_of(loaded, setup.agent_options, environment).await?)))
+    let plan = plan_of(loaded, setup.agent_options, environment).await;
+    // The agents plan for a missing binary only in an upgrade, and older ones never do.
+    let is_planned = plan.as_ref().is_ok_and(|it| !it.view().missing_binaries.is_empty());
+    if prepared.lacks_files() && !is_planned {
+        return Ok((prepared, None));
+    }
+    Ok((prepared, Some(plan?)))
 }

@@ -160,11 +160,15 @@ pub(crate) struct SshArgs {
     /// Also replace programs that are newer, or another build of the same version
     #[arg(long, requires = "ssh")]
     replace_programs: bool,
-    /// Copy a stock etcd, certificate, key, credentials or password file to the path that the spec has
-    /// for it; repeatable. PATH is needed unless the file's name identifies it. A node's own certificate
-    /// or key can go to one HOST:PATH
+    /// Copy a stock etcd or its release's .tar.gz, or a certificate, key, credentials or password file,
+    /// to the path that the spec has for it; repeatable. PATH is needed unless the file's name identifies
+    /// it. A node's own certificate or key can go to one HOST:PATH
     #[arg(long, value_name = "FILE[=PATH]", requires = "ssh")]
     copy: Vec<String>,
+    /// Trust a stock etcd with this SHA-256 from another host or the backups, in addition to those in
+    /// binaries.sum; repeatable
+    #[arg(long, value_name = "DIGEST", requires = "ssh", value_parser = ops::provision::digests::sha256)]
+    etcd_sha256: Vec<String>,
 }
 
 impl Convert for SshArgs {
@@ -176,6 +180,7 @@ impl Convert for SshArgs {
             programs: self.programs,
             replace_programs: self.replace_programs,
             copy: self.copy,
+            etcd_sha256: self.etcd_sha256,
         }
     }
 }

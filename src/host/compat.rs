@@ -9,6 +9,7 @@ const KILLED: &str = "it did not stop in time and was killed";
 const VERSION_NEEDS_APPLY_RIGHT: &str = "its version is asked only for one who may apply the spec";
 /// The reason in `plan::program_not_asked`.
 const VERSION_NOT_CHECKED: &str = "it was not asked";
+const BINARY_NOT_FOUND: &str = "binary not found: ";
 
 /// These precede the mount point in the reason why a data directory is unknown.
 pub(crate) const HIDDEN: &str = "its data is hidden by the disk mounted at ";
@@ -56,6 +57,17 @@ pub(crate) fn version_withheld(binary: &Path) -> String {
 #[must_use]
 pub fn is_program_unasked(reason: &str) -> bool {
     reason.ends_with(VERSION_NEEDS_APPLY_RIGHT) || reason == VERSION_NOT_CHECKED
+}
+
+/// The reason for an unknown version when the host has no such file.
+pub(crate) fn binary_not_found(binary: &Path) -> String {
+    format!("{BINARY_NOT_FOUND}{}", binary.display())
+}
+
+/// Whether a binary's version is unknown because the host has no such file.
+#[must_use]
+pub fn is_program_missing(reason: &str) -> bool {
+    reason.starts_with(BINARY_NOT_FOUND)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub use certificates::{
     needs_same_certificates, read_certificate, share_new_keys,
 };
 pub use committed_spec::{password_warning, read_password};
-pub use compat::{NOT_STAGED, StopOutcome, is_program_unasked};
+pub use compat::{NOT_STAGED, StopOutcome, is_program_missing, is_program_unasked};
 pub use credentials::{certificate_user, credentials};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
@@ -56,8 +56,8 @@ pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::mounts::{changed_mount, mount_problems};
 pub use observe::report::{
-    ComparisonReport, HostFacts, KitReport, LastExit, MemberReport, UploadReport, describe_health,
-    reports_full_quota, serde_name, unknown_member,
+    BinaryDigest, BinaryReport, ComparisonReport, HostFacts, KitReport, LastExit, MemberReport,
+    UploadReport, describe_health, reports_full_quota, serde_name, unknown_member,
 };
 pub use observe::scope::ObservationTarget;
 pub use observe::vitals::{Link, LinkState, Vitals};

@@ -20,6 +20,8 @@ use crate::{
     environment::Environment,
     outcome::{FAILED, Failure, USAGE},
     private_dir,
+    provision::digests::{self, Digests},
+    rebuild::binaries::{self, Gap},
     rebuild::source::{RebuildSource, SourceRequest},
 };
 
@@ -167,6 +169,7 @@ fn run(
         match source.kit() {
             Ok((kit, unreadable)) => {
                 report.problems.extend(unreadable);
+                check_binaries(&kit, &source, environment, &mut report)?;
                 report.kit = Some(check_kit(&kit, source.store.keyring(), &mut report));
             }
             Err(error) => report.problems.push(error.to_string()),
@@ -187,6 +190,24 @@ fn run(
     }
     report.problems.extend(loss::problems(&source.backups.catalog)?);
     Ok(report)
+}
+
+/// Verifies the stored stock etcd against the `binaries.sum` of the working directory.
+fn check_binaries(
+    kit: &RebuildKit,
+    source: &RebuildSource,
+    environment: &Environment,
+    report: &mut DrillReport,
+) -> Result<(), Failure> {
+    let Ok(stored) = spec::parse(kit.spec_source.as_ref(), &kit.spec) else { return Ok(()) };
+    let digests = Digests::beside(digests::FILE.as_ref(), &*environment.disk)?;
+    for gap in binaries::gaps(&stored.spec, &source.store, &digests) {
+        match gap {
+            Gap::NotStored { .. } => report.problems.push(gap.to_string()),
+            Gap::NoDigest { .. } => report.warnings.push(gap.to_string()),
+        }
+    }
+    Ok(())
 }
 
 /// Decrypts the files of `--include`.

@@ -2,6 +2,7 @@
 //! sides of enrolment, `join` on a host and `enrol` on the workstation. `readdress` moves them to
 //! new addresses, and `eject` hands them over to systemd.
 
+pub mod digests;
 pub mod eject;
 pub mod enrol;
 pub mod join;

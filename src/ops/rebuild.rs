@@ -1,5 +1,6 @@
 //! Rebuilds a cluster or its workstation from the backups and an offline key.
 
+pub(crate) mod binaries;
 pub(crate) mod hosts;
 pub mod source;
 pub(crate) mod survivors;

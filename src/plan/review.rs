@@ -13,7 +13,7 @@ use crate::{
     action::{Note, NoteKind},
     observation::Observation,
     risks,
-    view::{Mark, PlanView, Risk},
+    view::{Mark, MissingBinary, PlanView, Risk},
 };
 
 const NO_STEPS: &str = "No node changes.\n";
@@ -31,6 +31,8 @@ pub struct Review {
     pub rolled_back_to: Option<u64>,
     settings: Vec<MarkedChange>,
     pub risks: Vec<Risk>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing_binaries: Vec<MissingBinary>,
 }
 
 #[derive(Debug, Serialize)]
@@ -68,7 +70,8 @@ impl Review {
         let settings: Vec<MarkedChange> = changes.into_iter().map(marked).collect();
         let changed = !settings.is_empty() || !risks.is_empty() || !plan.is_converged();
         let protected = current.is_some_and(|it| it.running.protect);
-        Self { revision, changed, protected, rolled_back_to: None, settings, risks }
+        let (rolled_back_to, missing_binaries) = (None, Vec::new());
+        Self { revision, changed, protected, rolled_back_to, settings, risks, missing_binaries }
     }
 
     /// Whether a secret changes, so that the plan's steps would show it.
@@ -97,6 +100,13 @@ impl Review {
             let line = |risk: &Risk| format!("  ! {}: {}\n", risk.mark.name(), risk.text);
             page.extend(self.risks.iter().map(line));
         }
+        page.extend(self.missing_binaries.iter().map(|it| format!(
+            "\nnote: {} must first be copied to the hosts of {}: run `etcd-manager apply --ssh root --copy FILE` with the release's .tar.gz or its `etcd`\n\
+             note: the steps assume that it is etcd {}. `apply` checks its version, and the members' data, before the first step\n",
+            it.path.display(),
+            it.nodes.join(", "),
+            it.assumed_version
+        )));
         if self.settings.iter().any(|it| it.change.key.rsplit('.').next() == Some("extra-names")) {
             page += "note: `extra-names` changes the certificates only if `apply` has the CA or --offline-key\n";
         }

@@ -1,6 +1,8 @@
 //! A typed view of a plan's JSON. The agent may be a newer build, so unknown fields and kinds are
 //! accepted.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{action::Plan, render};
@@ -17,6 +19,17 @@ pub struct PlanView {
     pub protected: bool,
     pub rolled_back_to: Option<u64>,
     pub risks: Vec<Risk>,
+    pub missing_binaries: Vec<MissingBinary>,
+}
+
+/// A binary that has to be copied to the hosts before the steps can run.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MissingBinary {
+    pub path: PathBuf,
+    /// The nodes whose hosts lack it, or do not allow it.
+    pub nodes: Vec<String>,
+    /// The version that the steps were planned for.
+    pub assumed_version: String,
 }
 
 /// An effect of a spec that loses something, or that cannot be undone.

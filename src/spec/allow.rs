@@ -67,6 +67,12 @@ impl Allow {
         Err(refusal(&hook.display().to_string(), "hooks", host))
     }
 
+    /// Whether this host may run a binary other than `etcd-node`.
+    #[must_use]
+    pub fn permits_binary(&self, binary: &Path) -> bool {
+        self.binaries.iter().any(|allowed| binary.starts_with(allowed))
+    }
+
     /// Checks that this host may run a node of the spec.
     pub fn permits(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<(), String> {
         self.permits_cluster(&spec.name, &node.host)?;
@@ -116,7 +122,7 @@ impl Allow {
 
     fn check(&self, required: &RequiredResources, host: &str) -> Result<(), String> {
         if let Some(binary) = &required.binary
-            && !self.binaries.iter().any(|allowed| binary.starts_with(allowed))
+            && !self.permits_binary(binary)
         {
             return Err(format!(
                 "{} is not among the `binaries` that agent.toml on {host} allows. Install and allow it with `etcd-manager apply --ssh root --copy FILE`. Without SSH, install it on each host, add it under [allow] there (usually /etc/etcd-manager/agent.toml) and restart that agent",

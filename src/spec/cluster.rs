@@ -62,6 +62,16 @@ pub struct ClusterSpec {
 }
 
 impl ClusterSpec {
+    /// The nodes' binaries, other than the bundled `etcd-node`.
+    #[must_use]
+    pub fn stock_binaries(&self) -> std::collections::BTreeSet<&std::path::Path> {
+        let paths = self.nodes.iter().filter_map(|node| match &node.binary {
+            Binary::InTree => None,
+            Binary::Path(path) => Some(path.as_path()),
+        });
+        paths.collect()
+    }
+
     /// Whether two specs differ at most in the path and notation of their files.
     #[must_use]
     pub fn means_the_same(&self, other: &Self) -> bool {

@@ -64,6 +64,16 @@ pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError>
     Ok(after)
 }
 
+/// Sets the `binary` of these nodes. Writes nothing.
+pub fn with_binaries(before: &Loaded, binaries: &[(&str, &Path)]) -> Result<Loaded, EditError> {
+    rewrite(&before.spec.source, &before.text, |document| {
+        binaries.iter().try_for_each(|(name, path)| {
+            let keys = vec![("binary", Setting::Text(path.display().to_string()))];
+            carry_out(document, "node", &Edit::Set { name: (*name).to_owned(), keys })
+        })
+    })
+}
+
 /// Applies edits to the lists that they name, `user` or `role`. Writes nothing.
 pub fn edit_accounts(before: &Loaded, edits: &[(&str, Edit)]) -> Result<Loaded, EditError> {
     rewrite(&before.spec.source, &before.text, |document| {

@@ -56,6 +56,7 @@ mod space;
 mod spec_copies;
 mod state_lost;
 mod stock_adopt;
+mod stock_binary;
 mod stock_flags;
 mod stock_recovery;
 mod stopped_agents;

@@ -8,7 +8,7 @@ set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3")
 . "$(dirname "$0")/containers.sh"
 from=(--from /mnt/nas/etcd --key-file offline.key)
-restore=(restore --ssh root --key-file offline.key --confirm-lost --copy etcd)
+restore=(restore --ssh root --key-file offline.key --confirm-lost)
 
 # run_etcd HOST SCHEME INITIAL_CLUSTER [FLAG...]
 run_etcd() {
@@ -26,9 +26,10 @@ WantedBy=multi-user.target
 END
     on "$1" systemctl enable -q --now etcd
 }
+# The digest of etcd survives in the spec's repository.
 replace_workstation() {
-    mv "$home/offline.key" "$work"; wipe 9; start
-    cp "$work/offline.key" "$etcd/etcd" "$home"
+    mv "$home"/{offline.key,binaries.sum} "$work"; wipe 9; start
+    cp "$work"/{offline.key,binaries.sum} "$home"
 }
 reports() { on 9 etcd-manager status --output json | tr -d ' \n' | grep -q "\"rebuild\":{[^}]*$1"; }
 

@@ -270,24 +270,34 @@ stock() {
     expect 0 backup setup /mnt/nas/etcd --ssh root
     back_up
     wipe 1 2 3; start 4 5 6
-    on 9 sh -c 'mkdir old && mv cluster.toml pki old'
+    on 9 sh -c 'mkdir old && mv cluster.toml binaries.sum pki etcd old'
     expect 0 backup verify "${from_nas[@]}"
-    expect 0 init prod 10.0.0.4 10.0.0.5 10.0.0.6 "${from_nas[@]}"; mentions /opt/etcd/etcd
+    expect 0 init prod 10.0.0.4 10.0.0.5 10.0.0.6 "${from_nas[@]}"; mentions 'no digest of /opt/etcd/etcd'
     local restore=(restore --ssh root --key-file offline.key --confirm-lost)
-    expect 5 "${restore[@]}"; mentions --copy
+    # The stored binary needs a digest from elsewhere, and must match it.
+    local stored=("$work"/nas/etcd/*/binaries/*) digest
+    [ ${#stored[@]} = 1 ] && cmp "${stored[0]}" "$etcd/etcd" || failed "the binary is not stored once"
+    expect 5 "${restore[@]}" --yes; mentions --etcd-sha256
+    read -r digest _ < <(sha256sum "$etcd/etcd")
+    expect 0 "${restore[@]}" --etcd-sha256 "$digest" --dry-run; mentions 'copy /opt/etcd/etcd'
+    cp "$home/old/binaries.sum" "$home"
+    echo >>"${stored[0]}"
+    expect 1 backup verify "${from_nas[@]}"; mentions 'does not match its digest'
+    expect 5 "${restore[@]}" --yes; mentions 'does not match its digest'
+    truncate -s -1 "${stored[0]}"
     untouched 4 5 6
     start_probe 4
-    on 9 systemd-run -q -d -u rebuild -E HOME=/root etcd-manager "${restore[@]}" --copy etcd
+    on 9 systemd-run -q -d -u rebuild -E HOME=/root etcd-manager "${restore[@]}"
     eventually "a host is enrolled" test -e "$work/4/root/etc/etcd-manager/pki/hosts/10.0.0.4/agent.pem"
     on 9 systemctl kill -s KILL rebuild || failed "the rebuild finished before its interruption"
-    expect 5 apply --ssh root --copy etcd; mentions restore
-    expect 0 "${restore[@]}" --copy etcd
+    expect 5 apply --ssh root; mentions restore
+    expect 0 "${restore[@]}"
     check_probe
     serves 4 5 6
     on 5 pgrep -f ^/opt/etcd/etcd || failed "the server has changed"
     write 4 rebuilt; back_up
     expect 0 backup verify "${from_nas[@]}"; mentions "$revision"
-    # Most hosts are reinstalled. They receive the binary that `--copy` has kept.
+    # Most hosts are reinstalled. They receive the binary from the remaining one.
     wipe 4 5; start 4 5
     expect 0 control recover --ssh root --yes; mentions 'copy /opt/etcd/etcd'
     expect 0 recover --trust-records --yes --accept-loss any

@@ -236,9 +236,11 @@ copies() {
     expect 0 backup keygen other.key
     expect 5 apply --ssh root --copy other.key=/etc/etcd-manager/backup.key
     sed -i 's|/opt/a/|/opt/b/|' "$home/cluster.toml"
-    expect 0 apply --ssh root --copy etcd --dry-run
+    tar -C "$etcd" -ch --transform 's|^|etcd-v3.5.0-linux-amd64/|' etcd | gzip -1 >"$home/release.tar.gz"
+    expect 0 apply --ssh root --copy release.tar.gz --dry-run; mentions 'restart n1'
     expect 5 apply --ssh root; mentions '^warning: 10.0.0.1: .*apply --ssh root --copy FILE'
-    expect 0 apply --ssh root --copy etcd
+    expect 0 apply --ssh root --copy release.tar.gz
+    grep -q "^$(sha256sum <"$etcd/etcd" | cut -c -64) .* /opt/b/etcd$" "$home/binaries.sum" || failed "the digest is not recorded"
     for at in 1 2 3; do on $at pgrep -f '^/opt/b/etcd' || failed "host $at runs the old binary"; done
     expect 0 plan --ssh root --copy etcd --copy backup.key --output json
     [ "$(grep -o '"actions":\[\]' "$work/output" | wc -l)" = 3 ] || failed "work remains"
@@ -329,14 +331,19 @@ END
         expect 0 adopt --endpoints http://10.0.0.2:2379 --ssh root
         eventually "the cluster is managed" healthy 3
         [ "$(members)" = "$before" ] || failed "a member was restarted"
+        grep -q " /opt/etcd/etcd$" "$home/binaries.sum" || failed "the digest is not recorded"
     done
     expect 0 apply --ssh root
     expect 0 adopt --restart
     [ "$(members)" != "$before" ] || failed "no member was restarted"
     on 1 sh -c 'grep -qx 200 /proc/$(pgrep -ox etcd)/oom_score_adj' || failed "a setting of the adopted unit is lost"
     [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
-    cp "$etcd/etcd" "$home"
-    expect 0 member add m4 --host 10.0.0.4 --ssh root --copy etcd
+    # The new host gets the binary from another, if that matches the recorded digest or there is none.
+    sed -i "s/^[0-9a-f]\{8\}/00000000/" "$home/binaries.sum"
+    expect 5 member add m4 --host 10.0.0.4 --ssh root --yes; mentions binaries.sum
+    untouched 4
+    rm "$home/binaries.sum"
+    expect 0 member add m4 --host 10.0.0.4 --ssh root; mentions 'copy /opt/etcd/etcd'
     ! grep 'being adopted' "$work/output" || failed "a new member is described as adopted"
     eventually "the cluster has four voters" healthy 4
     expect 0 member remove m4

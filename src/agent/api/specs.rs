@@ -1,11 +1,16 @@
 //! Answers `Plan` and `Spec`. A reader gets both without the values of environment variables.
 
+mod missing_binaries;
+
 use std::sync::Arc;
 
 use control::{ControlState, Leadership};
-use plan::{Fact, NoteKind, Observation, Plan, view::PlanView};
+use plan::{
+    Fact, NoteKind, Observation, Plan,
+    view::{MissingBinary, PlanView},
+};
 use spec::{
-    Ancestry, ApplyOptions, ClusterSpec, Goal,
+    Ancestry, ApplyOptions, ClusterSpec, Goal, Loaded,
     redaction::{self, ChangeFilter},
 };
 use tonic::{Request, Status};
@@ -19,7 +24,7 @@ use crate::{
     cluster::AgentContext,
     group_membership::catch_up,
     progress::{self, precondition},
-    reconcile::requests::plan_draft,
+    reconcile::requests::{plan_draft, plan_observed},
     requests::{error::SpecRefusal, load_draft, moved_nodes, protection},
     spec_watch,
 };
@@ -38,7 +43,7 @@ pub(super) async fn plan(
     {
         text = redaction::complete(&text, &applied.text);
     }
-    let loaded = load_draft(cluster, &source, &text).map_err(|error| match error.end() {
+    let loaded = load(cluster, &source, &text).map_err(|error| match error.end() {
         (Outcome::BadSpec, text) => Status::invalid_argument(text),
         // A draft can name any file, so a reader must not learn what is wrong with one.
         _ if is_reader && matches!(error, SpecRefusal::Certificates(_)) => {
@@ -58,12 +63,12 @@ pub(super) async fn plan(
     let version = version.map_err(precondition)?;
     let known = cluster.control.all_understand_soon(version).await;
     known.map_err(precondition)?;
-    let goal = Goal::Converge(ApplyOptions::default());
-    let (mut plan, observation) = plan_draft(cluster, &goal, &loaded, asks_programs).await;
+    let (mut plan, observation, missing) = Box::pin(steps(cluster, &loaded, asks_programs)).await;
     if is_reader {
         excuse_unchecked_programs(&mut plan, &observation);
     }
     let mut review = protection::review(&state, &loaded, &plan, &observation);
+    review.missing_binaries = missing;
     match backups::retention_risks(cluster, &loaded.spec).await {
         Some(risks) if risks.is_empty() => {
             backup_notes += "The new retention deletes no backup now.\n";
@@ -78,7 +83,10 @@ pub(super) async fn plan(
     let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
     backup_notes.extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
     let mut text = review.text(&PlanView::of(&plan), &plan::render::text(&plan));
-    text += &plan::known_faults::plan_notes(&loaded.spec, &observation);
+    // These depend on the patch version, which may be a mere assumption.
+    if review.missing_binaries.iter().all(|it| it.assumed_version.split('.').count() == 3) {
+        text += &plan::known_faults::plan_notes(&loaded.spec, &observation);
+    }
     text.extend(crate::accounts::lost_logins(cluster, &loaded.spec, &plan, &observation));
     let now = cluster.host.settings.clock.wall();
     if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now) {
@@ -97,6 +105,37 @@ pub(super) async fn plan(
         refused: plan.notes_of(NoteKind::Refused),
         refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
     })
+}
+
+/// Like [`load_draft`], but accepts a new binary that this host does not allow yet.
+fn load(cluster: &AgentContext, source: &str, text: &str) -> Result<Loaded, SpecRefusal> {
+    let refusal = match load_draft(cluster, source, text) {
+        Err(refusal @ SpecRefusal::NotAllowed(_)) => refusal,
+        loaded => return loaded,
+    };
+    let draft = spec::parse_draft(source.as_ref(), text).map_err(SpecRefusal::Invalid)?;
+    let stand_in = missing_binaries::with_applied_binaries(cluster, &draft).ok_or(refusal)?;
+    load_draft(cluster, source, &stand_in.text).map(|_| draft)
+}
+
+/// Plans the steps, also for binaries that have yet to be copied.
+async fn steps(
+    cluster: &AgentContext,
+    draft: &Loaded,
+    asks_programs: bool,
+) -> (Plan, Observation, Vec<MissingBinary>) {
+    let goal = Goal::Converge(ApplyOptions::default());
+    let (mut plan, mut observation) = plan_draft(cluster, &goal, draft, asks_programs).await;
+    let Some(stand_in) = missing_binaries::with_applied_binaries(cluster, draft) else {
+        return (plan, observation, Vec::new());
+    };
+    let (spec, facts) = (&draft.spec, &mut observation);
+    let missing =
+        missing_binaries::assume_installed(cluster, spec, &stand_in, facts, asks_programs).await;
+    if !missing.is_empty() {
+        plan = plan_observed(cluster, &goal, draft, &observation, asks_programs).await;
+    }
+    (plan, observation, missing)
 }
 
 /// The planner would take an ejected cluster for one whose records are lost.

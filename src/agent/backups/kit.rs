@@ -22,7 +22,9 @@ use spec::{BackupSpec, ClusterSpec, StoreUrl};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{POLL_INTERVAL, dirs, error::BackupError, remote, upload::recheck::find_loss};
+use super::{
+    POLL_INTERVAL, binaries, dirs, error::BackupError, remote, upload::recheck::find_loss,
+};
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
@@ -86,7 +88,11 @@ impl Periodic for Kits {
         cluster.backups.kits.lock().retain(|name, _| all.iter().any(|to| to.name() == *name));
         for to in all {
             self.0.entry(to.clone()).or_insert_with(|| {
-                AbortOnDropHandle::new(tokio::spawn(maintain(cluster.clone(), to)))
+                let cluster = cluster.clone();
+                AbortOnDropHandle::new(tokio::spawn(async move {
+                    let kit = Box::pin(maintain(cluster.clone(), to.clone()));
+                    tokio::join!(kit, binaries::maintain(&cluster, &to));
+                }))
             });
         }
         // The backup schedule reports an unreadable key file.
@@ -149,7 +155,9 @@ async fn maintain(cluster: Arc<AgentContext>, to: Destination) {
                 let backoff = base::Backoff::new(POLL_INTERVAL, PAUSE_MAX);
                 pause = report.stamp.is_none().then(|| backoff.after(pause));
                 (checked, due) = (inputs, Instant::now() + pause.unwrap_or(RECHECK));
-                cluster.backups.kits.lock().insert(to.name(), report);
+                let mut kits = cluster.backups.kits.lock();
+                let binaries = kits.remove(&to.name()).map(|it| it.binaries).unwrap_or_default();
+                kits.insert(to.name(), KitReport { binaries, ..report });
             }
         }
         sleep(cluster.cadence.pause(POLL_INTERVAL)).await;
@@ -213,7 +221,7 @@ async fn update(
         stamp: is_stored.then(|| stamp(&state)),
         checked_ms: cluster.now_ms(),
         is_on_host,
-        failure: None,
+        ..KitReport::default()
     })
 }
 

@@ -299,17 +299,27 @@ pub(crate) async fn plan_draft(
     let limit = Instant::now() + V2_SCAN_MAX;
     loop {
         let observation = hosts::observe_draft(cluster, loaded, asks_programs).await;
-        let mut history = host::history_for(&cluster.control.state(), loaded);
-        // An apply also starts nodes that an operator has stopped.
-        history.stopped.clear();
-        let purpose = if asks_programs { Purpose::Change } else { Purpose::Status };
-        let (plan, _) =
-            accounts::plan(cluster, goal, &loaded.spec, &observation, &history, purpose).await;
+        let plan = plan_observed(cluster, goal, loaded, &observation, asks_programs).await;
         if observation.pending_v2_scan().is_none() || plan.is_refused() || Instant::now() >= limit {
             return (plan, observation);
         }
         tokio::time::sleep(V2_SCAN_PAUSE).await;
     }
+}
+
+/// Plans a spec that is not committed, from one observation of it.
+pub(crate) async fn plan_observed(
+    cluster: &AgentContext,
+    goal: &Goal,
+    loaded: &Loaded,
+    observation: &Observation,
+    asks_programs: bool,
+) -> Plan {
+    let mut history = host::history_for(&cluster.control.state(), loaded);
+    // An apply also starts nodes that an operator has stopped.
+    history.stopped.clear();
+    let purpose = if asks_programs { Purpose::Change } else { Purpose::Status };
+    accounts::plan(cluster, goal, &loaded.spec, observation, &history, purpose).await.0
 }
 
 /// Whether the request's own spec is the revision after `expected`. That happens when the previous

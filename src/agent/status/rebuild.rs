@@ -16,6 +16,7 @@ use host::{
 use serde::{Deserialize, Serialize};
 use spec::{BackupSpec, ClusterSpec};
 
+use super::binaries::StoredBinaries;
 use crate::{
     backups::kit::stamp,
     hosts::HostAnswer,
@@ -52,6 +53,9 @@ pub struct RebuildReport {
     pub summary: String,
     /// The next step, unless it is ready.
     pub remedy: Option<String>,
+    /// The hosts' stock etcd. A rebuild needs these digests in the workstation's `binaries.sum`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub binaries: BTreeSet<host::BinaryDigest>,
 }
 
 pub(super) struct Evidence<'a> {
@@ -68,6 +72,7 @@ pub(super) struct Evidence<'a> {
     failing: Vec<&'a str>,
     /// Whether another cluster was rebuilt from these backups.
     is_replaced: bool,
+    binaries: StoredBinaries<'a>,
 }
 
 impl<'a> Evidence<'a> {
@@ -99,13 +104,15 @@ impl<'a> Evidence<'a> {
             epoch: state.lineage().map_or(0, |it| it.epoch.get()),
             kits: kits.collect(),
             listings,
+            binaries: StoredBinaries::of(cluster, answers),
         }
     }
 
     /// `knows_stores` is false while no agent lists the object stores.
     pub(super) fn report(&self, knows_stores: bool) -> RebuildReport {
         let (configured, needs) = (self.spec.include_ca, rebuild_check::own_files(&self.missing));
-        let base = RebuildReport { configured, needs, ..RebuildReport::default() };
+        let binaries = self.binaries.digests();
+        let base = RebuildReport { configured, needs, binaries, ..RebuildReport::default() };
         let off_host = !self.spec.stores.is_empty();
         match self.complete_destination() {
             Ok(to) => {
@@ -165,6 +172,8 @@ impl<'a> Evidence<'a> {
         if self.spec.include_ca && self.destinations().is_empty() {
             warnings.push(not_ready(ON_HOSTS).advising(MOUNT));
         }
+        let failures = self.destinations().into_iter().filter_map(|to| self.binaries.failure(&to));
+        warnings.extend(failures.map(|(cause, remedy)| not_ready(&cause).advising(remedy)));
         for (host, to, kit) in &self.kits {
             let is_covered = |it: &UploadReport| {
                 it.url == *to && (it.failure.is_some() || self.current(to).is_some())
@@ -216,6 +225,11 @@ impl<'a> Evidence<'a> {
                     causes.push(format!("{to} lacks some deltas after its latest backup"));
                 }
                 Some(kit) if self.has_backup(&kit.location) => {
+                    if let Some((cause, advice)) = self.binaries.fault(&to) {
+                        causes.push(cause);
+                        remedy = advice;
+                        continue;
+                    }
                     let at = UNIX_EPOCH + Duration::from_millis(kit.checked_ms);
                     complete
                         .push(format!("{to} (checked {})", humantime::format_rfc3339_seconds(at)));
@@ -327,6 +341,7 @@ mod tests {
                 listings: &[],
                 failing: Vec::new(),
                 is_replaced: false,
+                binaries: StoredBinaries::default(),
             };
             let is_unchecked = evidence.report(false).summary.starts_with("cannot check now");
             assert_eq!(is_unchecked, evidence.ca_fault().is_none(), "{cause}");

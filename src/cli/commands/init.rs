@@ -161,10 +161,7 @@ pub(crate) async fn run(
     report(!is_resumed, &file, "the spec");
     report(!had_ca, &ca, if backups.is_some() { "the CA" } else { "the CA; keep a safe copy" });
     report(!had_credentials, &credentials, "your credentials");
-    binaries
-        .iter()
-        .flatten()
-        .for_each(|file| report(!is_resumed, file, "etcd, which --ssh copies to the hosts"));
+    binaries.iter().flatten().for_each(|(file, what)| report(!is_resumed, file, what));
     for file in backups.iter().flat_map(|setup| &setup.files) {
         report(file.is_new(), &file.local, file.description);
     }

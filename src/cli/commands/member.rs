@@ -101,7 +101,8 @@ async fn change(
     Box::pin(set_up_host(setup, keeps_machine, how, environment, ui)).await?;
     if !how.no_apply {
         let plan = planning::plan_of(&after, agent_options, environment).await?;
-        if plan.refused || plan.view().is_stuck(edit.name()) {
+        let view = plan.view();
+        if plan.refused || view.is_stuck(edit.name()) || !view.missing_binaries.is_empty() {
             let text = format!("{}\nnothing was written", plan.text_for(ui));
             return Err(Failure::new(REFUSED, text));
         }

@@ -180,6 +180,9 @@ pub(crate) async fn run(
         return Ok(Outcome::Done);
     }
     ui.print(&agent::status_table(&report, &view));
+    for text in ops::provision::digests::warnings(&report, file, &*environment.disk) {
+        ui.error(&format!("warning: {text}"));
+    }
     Ok(Outcome::Done)
 }
 

@@ -139,6 +139,28 @@ pub struct KitReport {
     /// Whether it is a directory on the host's root or data file system.
     pub is_on_host: bool,
     pub failure: Option<String>,
+    /// The stock etcd of the host's nodes. Older agents send none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub binaries: Vec<BinaryReport>,
+}
+
+/// Whether a destination has a copy of a host's stock etcd.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BinaryReport {
+    /// From the host's own file. Its `sha256` is empty if that cannot be read.
+    pub digest: BinaryDigest,
+    pub is_stored: bool,
+    pub failure: Option<String>,
+}
+
+/// Identifies the file that hosts of one architecture have for a `binary` of the spec.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct BinaryDigest {
+    pub path: PathBuf,
+    /// As `uname -m` names it.
+    pub architecture: String,
+    /// In hexadecimal.
+    pub sha256: String,
 }
 
 /// The status of one node.

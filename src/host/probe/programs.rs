@@ -153,7 +153,7 @@ impl Programs {
 
     async fn ask(&self, user: Option<&str>, asks: bool, binary: &Path) -> Fact<VersionInfo> {
         let Some(stamp) = FileStamp::of(binary) else {
-            return Fact::Unknown(format!("binary not found: {}", binary.display()));
+            return Fact::Unknown(compat::binary_not_found(binary));
         };
         let attributes_ns = attributes_ns(binary);
         if let Some(answer) = self.known.lock().get(binary)

@@ -22,7 +22,9 @@ mod report;
 mod route;
 pub mod session;
 pub mod sudo;
+mod supply;
 mod survey;
+pub mod tarball;
 mod transfer;
 
 use std::path::PathBuf;
@@ -36,12 +38,13 @@ use self::{
     programs::Programs,
     report::{HostPlan, note},
     session::Session,
+    supply::Supply,
 };
 use crate::{
     connect::{options::AgentOptions, ssh_user},
     environment::Environment,
     outcome::{Failure, REFUSED},
-    provision::{enrol, lost_cluster, pending_rebuild, workstation},
+    provision::{digests::Digests, enrol, lost_cluster, pending_rebuild, workstation},
     reporter::{Output, Reporter},
 };
 
@@ -56,6 +59,8 @@ pub struct SshOptions {
     pub replace_programs: bool,
     /// The files to copy, as `FILE` or `FILE=PATH`.
     pub copy: Vec<String>,
+    /// Digests of stock etcd to trust in addition to those of `binaries.sum`.
+    pub etcd_sha256: Vec<String>,
 }
 
 /// The hosts to set up, and how.
@@ -71,6 +76,8 @@ pub struct Setup<'a> {
     pub is_adoption: bool,
     /// Files that new hosts allow in addition to those of the spec.
     pub files: &'a [PathBuf],
+    /// The backups of a lost cluster, which may hold its stock etcd.
+    pub backups: Option<&'a backup::Store>,
     pub options: &'a SshOptions,
     pub agent_options: &'a AgentOptions,
     pub output: Output,
@@ -90,6 +97,7 @@ impl<'a> Setup<'a> {
             spec,
             only: None,
             files: &[],
+            backups: None,
             is_outside,
             is_adoption,
             options,
@@ -127,6 +135,11 @@ impl Prepared {
         self.has("copy") || self.has("allow")
     }
 
+    /// Whether one of those files is not a binary.
+    pub fn lacks_secrets(&self) -> bool {
+        self.hosts.iter().any(|host| host.has_secrets)
+    }
+
     /// After the apply, prints how to connect to a new cluster, or how to undo an upgrade.
     pub fn conclude(
         &self,
@@ -156,26 +169,20 @@ pub async fn prepare(
     let Setup { spec, is_outside, files, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
     let sessions = sessions(spec, user, reporter.can_ask())?;
-    let uploads = &transfer::read(spec, &options.copy, &*environment.disk, reporter)?;
+    let mut uploads = transfer::read(spec, &options.copy, &*environment.disk, reporter)?;
+    let mut digests = Digests::beside(&spec.source, &*environment.disk)?;
     let (programs, agents) =
         (read_programs(options, environment)?, Agents::new(spec, agent_options)?);
     if output == Output::Text {
         reporter.line("checking the hosts over SSH ...");
     }
-    let inspection =
-        Inspection { setup, programs: &programs, uploads, agents: &agents, environment };
-    let hosts = Box::pin(inspection.run(sessions)).await;
-    let has_new = hosts.iter().any(Host::is_new);
-    if has_new && !setup.is_adoption {
-        enrol::check_can_enrol(spec)?;
-    }
-    if setup.only.is_none()
-        && !setup.is_adoption
-        && hosts.iter().all(Host::is_new)
-        && let Some(refusal) = lost_cluster::refusal(spec)?
-    {
-        return Err(refusal);
-    }
+    let inspection = Inspection { setup, programs: &programs, agents: &agents, environment };
+    supply::warnings(&uploads, &digests).for_each(|it| reporter.error(&format!("warning: {it}")));
+    let mut hosts = Box::pin(inspection.survey_all(sessions)).await;
+    let supply = Supply::new(setup, &digests, &hosts);
+    let found = Box::pin(supply.complete(&mut hosts, &mut uploads)).await;
+    let hosts = Box::pin(inspection.run(hosts, &uploads)).await;
+    check_new_hosts(&hosts, setup)?;
     let mut prepared = Prepared::default();
     prepared.hosts.extend(hosts.iter().map(HostPlan::of));
     let enrolled = hosts.iter().filter(|host| host.survey.is_enrolled).map(Host::name);
@@ -184,7 +191,7 @@ pub async fn prepare(
     if setup.is_dry_run {
         return Ok(prepared);
     }
-    if has_new && setup.is_adoption {
+    if setup.is_adoption && hosts.iter().any(Host::is_new) {
         workstation::set_up_workstation(spec, environment)?;
         let pki = spec.source.with_file_name("pki");
         note(
@@ -194,7 +201,11 @@ pub async fn prepare(
         );
     }
     ssh_user::remember(&spec.name, user);
-    transfer::keep(spec, uploads, &*environment.disk, reporter)?;
+    transfer::keep(spec, &uploads, &*environment.disk, reporter)?;
+    // A spec from the agents has the path of another machine.
+    if setup.is_adoption || spec.source.is_file() {
+        digests.record_and_report(found, &*environment.disk, reporter);
+    }
     match route::save(spec, &agent_options.tls) {
         Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),
         Err(failure) => reporter.error(&format!("warning: {}", failure.text)),
@@ -218,6 +229,20 @@ pub async fn prepare(
     };
     prepared.rollbacks.extend(upgraded.map(rollback));
     Ok(prepared)
+}
+
+/// Fails if this machine cannot enrol the new hosts, or if they would replace a lost cluster.
+fn check_new_hosts(hosts: &[Host<'_>], setup: Setup<'_>) -> Result<(), Failure> {
+    if setup.is_adoption {
+        return Ok(());
+    }
+    if hosts.iter().any(Host::is_new) {
+        enrol::check_can_enrol(setup.spec)?;
+    }
+    if setup.only.is_none() && hosts.iter().all(Host::is_new) {
+        return lost_cluster::refusal(setup.spec)?.map_or(Ok(()), Err);
+    }
+    Ok(())
 }
 
 fn sessions(spec: &ClusterSpec, user: &str, may_prompt: bool) -> Result<Vec<Session>, Failure> {

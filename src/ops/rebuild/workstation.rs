@@ -26,6 +26,7 @@ use crate::{
     host_files::HostFiles,
     outcome::{Failure, REFUSED},
     provision::{
+        digests::Digests,
         enrol::{
             ledger::Ledger,
             tokens::{self, shown},
@@ -264,6 +265,9 @@ impl Recovered {
         gaps.extend(
             rebuild_check::missing(spec, ca, &trusted, is_stored).iter().filter_map(advice),
         );
+        let digests = Digests::beside(&spec.source, &*environment.disk)?;
+        let binaries = super::binaries::gaps(spec, &self.source.store, &digests);
+        gaps.extend(binaries.iter().map(ToString::to_string));
         let disk = &*environment.disk;
         let select = |url: &StoreUrl, file: &Path| {
             Selection::load(std::slice::from_ref(url), disk, file, &environment.variables)

@@ -117,6 +117,7 @@ impl Rebuild<'_> {
         warnings::require_auth(&source, spec, arguments)?;
         self.check_store_credentials()?;
         let setup = Setup::new(spec, &arguments.ssh, agent_options, arguments.output);
+        let setup = Setup { backups: Some(&stored.store), ..setup };
         if arguments.dry_run {
             Box::pin(ssh::prepare(Setup { is_dry_run: true, ..setup }, environment, reporter))
                 .await?;

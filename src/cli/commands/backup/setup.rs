@@ -105,7 +105,10 @@ pub(super) async fn run(
             Failure::failed(format!("cannot store the CA with the backups: {error}"))
         })?;
     }
-    Box::pin(back_up(&mut agent, output, ui)).await
+    let outcome = Box::pin(back_up(&mut agent, output, ui)).await;
+    let disk = &*environment.disk;
+    Box::pin(ops::provision::digests::record_reported(&mut agent, &after.spec, disk, ui)).await;
+    outcome
 }
 
 /// Takes a backup, and waits until the agents confirm that a rebuild has everything it needs.
@@ -155,7 +158,7 @@ async fn prepare_hosts(
     let hosts = Setup::new(&after.spec, &options, &request.agent_options, request.output);
     Box::pin(ssh::prepare(hosts, environment, ui)).await?;
     let text = match planning::plan_of(after, &request.agent_options, environment).await {
-        Ok(plan) if plan.refused => plan.text_for(ui),
+        Ok(plan) if plan.refused || !plan.view().missing_binaries.is_empty() => plan.text_for(ui),
         Err(failure) if failure.code == REFUSED => failure.text,
         planned => return planned.map(drop),
     };

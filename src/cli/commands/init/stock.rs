@@ -2,22 +2,22 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    io::{self, Read},
+    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use base::versions::{NodeVersion, Program, Release, Version};
 use disk::Disk;
-use flate2::read::GzDecoder;
 use ops::{
     outcome::{Failure, USAGE},
-    provision::ssh::binaries,
+    provision::{
+        digests::{BinaryDigest, Digests},
+        ssh::{binaries, tarball},
+    },
 };
 use supervise::child;
 
-const BYTES_MAX: u64 = 512 << 20;
 const VERSION_MAX: Duration = Duration::from_secs(20);
 
 /// One version of stock etcd.
@@ -68,22 +68,33 @@ impl Stock {
         })
     }
 
-    /// Returns the paths of the copies.
-    pub(super) fn store(self, pki: &Path, disk: &dyn Disk) -> Result<Vec<PathBuf>, Failure> {
-        let path = PathBuf::from(self.binary());
-        let all = self.by_architecture.into_iter();
-        all.map(|(name, bytes)| binaries::store(disk, pki, &path, name, bytes)).collect()
+    /// Keeps the copies in `pki`, and their digests next to it. Returns each file with its purpose.
+    pub(super) fn store(
+        self,
+        pki: &Path,
+        disk: &dyn Disk,
+    ) -> Result<Vec<(PathBuf, &'static str)>, Failure> {
+        let (path, mut files) = (PathBuf::from(self.binary()), Vec::new());
+        let mut digests = Digests::beside(pki, disk)?;
+        for (name, bytes) in self.by_architecture {
+            let (architecture, sha256) = (name.to_owned(), backup::binary_digest(&bytes));
+            digests.record([BinaryDigest { path: path.clone(), architecture, sha256 }], disk)?;
+            let file = binaries::store(disk, pki, &path, name, bytes)?;
+            files.push((file, "etcd, which --ssh copies to the hosts"));
+        }
+        files.push((digests.file, "its digest; keep it with the spec"));
+        Ok(files)
     }
 }
 
 async fn read_file(file: &Path) -> io::Result<(Vec<u8>, Version)> {
     let metadata = fs::metadata(file)?;
-    if !metadata.is_file() || metadata.len() > BYTES_MAX {
+    if !metadata.is_file() || metadata.len() > backup::BINARY_BYTES_MAX {
         return Err(io::Error::other("it is not a regular file of at most 512 MiB"));
     }
     let bytes = fs::read(file)?;
-    if bytes.starts_with(&[0x1f, 0x8b]) {
-        return unpack(&bytes);
+    if tarball::is_tarball(&bytes) {
+        return tarball::unpack(&bytes);
     }
     let mut output = String::new();
     if binaries::architecture(&bytes).is_some() {
@@ -99,54 +110,9 @@ async fn read_file(file: &Path) -> io::Result<(Vec<u8>, Version)> {
     }
 }
 
-/// Reads only `etcd-vVERSION-linux-ARCH/etcd`, and writes nothing.
-fn unpack(tarball: &[u8]) -> io::Result<(Vec<u8>, Version)> {
-    let mut archive = tar::Archive::new(GzDecoder::new(tarball));
-    let mut found = None;
-    for entry in archive.entries()? {
-        let mut entry = entry?;
-        let version = version_in(&entry.path()?);
-        if let Some(version) = version.filter(|_| entry.size() <= BYTES_MAX) {
-            let mut bytes = Vec::new();
-            entry.read_to_end(&mut bytes)?;
-            found = Some((bytes, version));
-        }
-    }
-    // gzip's checksum is at the end.
-    io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    found.ok_or_else(|| {
-        io::Error::other("it has no etcd-vVERSION-linux-ARCH/etcd. Pass a release for Linux, or its unpacked `etcd`")
-    })
-}
-
-fn version_in(entry: &Path) -> Option<Version> {
-    let dir = entry.parent().filter(|_| entry.ends_with("etcd"))?.file_name()?.to_str()?;
-    Version::parse(dir.strip_prefix("etcd-v")?.split_once("-linux-")?.0)
-}
-
 #[cfg(test)]
 mod tests {
-    use flate2::{Compression, write::GzEncoder};
-
     use super::*;
-
-    fn tarball(dir: &str) -> Vec<u8> {
-        let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
-        for name in ["README.md", "etcd", "etcdctl"] {
-            let mut header = tar::Header::new_gnu();
-            header.set_size(name.len() as u64);
-            archive.append_data(&mut header, format!("{dir}/{name}"), name.as_bytes()).unwrap();
-        }
-        archive.into_inner().unwrap().finish().unwrap()
-    }
-
-    #[test]
-    fn only_the_server_is_read_from_an_intact_tarball() {
-        let whole = tarball("etcd-v3.6.18-linux-arm64");
-        assert_eq!(unpack(&whole).unwrap(), (b"etcd".to_vec(), Version::parse("3.6.18").unwrap()));
-        assert!(unpack(&whole[..whole.len() - 5]).is_err());
-        assert!(unpack(&tarball("etcd-v3.6.18-darwin-arm64")).is_err());
-    }
 
     #[test]
     fn the_spec_names_the_stock_binary_and_its_version() {

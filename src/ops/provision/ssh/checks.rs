@@ -5,7 +5,7 @@ use std::{
     net::IpAddr,
 };
 
-use spec::{Binary, ClusterSpec, NodeSpec, host_and_port, tls::bare};
+use spec::{ClusterSpec, NodeSpec, host_and_port, tls::bare};
 
 use super::{
     node_files,
@@ -65,9 +65,6 @@ pub(super) fn request(spec: &ClusterSpec, host: &str, has_agent: bool) -> ProbeR
         listen.extend(urls.chain(metrics.flat_map(|urls| urls.split(','))).filter_map(address));
         request.space.extend([&node.data_dir].into_iter().chain(&node.wal_dir).cloned());
         request.sync.push(node.wal_dir.as_ref().unwrap_or(&node.data_dir).clone());
-        if let Binary::Path(binary) = &node.binary {
-            request.files.push(binary.clone());
-        }
     }
     if let Some(backup) = &spec.backup {
         request.space.extend(backup.to.iter().cloned());

@@ -29,7 +29,8 @@ pub(super) struct Upload {
     pub(super) path: PathBuf,
     pub(super) kind: Kind,
     pub(super) content: Program,
-    /// The copy in the PKI directory that it was read from. Such a file never replaces a host's.
+    /// Unless the operator named it: the copy in the PKI directory that it was read from, or the
+    /// `binaries.sum` of a binary from elsewhere. Such a file never replaces a host's.
     pub(super) stored: Option<PathBuf>,
 }
 
@@ -87,10 +88,11 @@ pub(super) fn resolve<'a>(
     let local = Path::new(split.map_or(argument, |(local, _)| local));
     let named = split.map(|(_, path)| Path::new("/").join(path));
     let all = expected(spec, None);
-    let mut matches = all.iter().filter(|(path, _)| {
-        named
-            .as_deref()
-            .map_or_else(|| path.file_name() == local.file_name(), |named| named == **path)
+    let is_release = argument.ends_with(".tar.gz") || argument.strip_suffix(".tgz").is_some();
+    let has_name = |path: &Path| path.file_name() == local.file_name();
+    let mut matches = all.iter().filter(|(path, kind)| match &named {
+        Some(named) => named == **path,
+        None => has_name(path) || is_release && **kind == Kind::Binary,
     });
     match (matches.next(), matches.next()) {
         (Some((path, kind)), None) => Ok((local, path, *kind)),
@@ -194,6 +196,9 @@ mod tests {
         let path = |argument| resolve(&spec, argument).ok()?.1.to_str();
         assert_eq!([path("a=b/key"), path("x=/new/etcd")], [Some("/k/key"), Some("/new/etcd")]);
         assert_eq!([path("etcd"), path("other"), path("key=/other")], [None; 3]);
+        assert_eq!([path("v.tar.gz"), path("v.tar.gz=/new/etcd")], [None, Some("/new/etcd")]);
+        let one = spec::parse("/c.toml".as_ref(), &text.replace("/old/", "/new/")).unwrap().spec;
+        assert_eq!(resolve(&one, "v.tar.gz").unwrap().1, Path::new("/new/etcd"));
         assert!(!expected(&spec, Some("m")).contains_key(Path::new("/new/etcd")));
     }
 

@@ -16,6 +16,7 @@ use super::{
     programs::Programs,
     route,
     session::Session,
+    supply::Binaries,
     survey::{Survey, survey},
     transfer::Transfer,
 };
@@ -25,7 +26,6 @@ use crate::{connect::tunnel, environment::Environment, provision::enrol::tokens}
 pub(super) struct Inspection<'a> {
     pub(super) setup: Setup<'a>,
     pub(super) programs: &'a [Programs],
-    pub(super) uploads: &'a [Upload],
     pub(super) agents: &'a Agents<'a>,
     pub(super) environment: &'a Environment,
 }
@@ -43,6 +43,7 @@ pub(super) struct Host<'a> {
     /// The newest control entry version that `programs` read.
     entry_version: u32,
     pub(super) work: Work,
+    pub(super) binaries: Binaries,
     pub(super) transfer: Transfer<'a>,
     pub(super) findings: Findings,
     prober: Option<Prober>,
@@ -66,10 +67,29 @@ impl Host<'_> {
 
 impl<'a> Inspection<'a> {
     /// Connects to one host at a time, so that the prompts of `ssh` do not mix.
-    pub(super) async fn run(&self, sessions: Vec<Session>) -> Vec<Host<'a>> {
+    pub(super) async fn survey_all(&self, sessions: Vec<Session>) -> Vec<Host<'a>> {
         let mut hosts = Vec::new();
         for session in sessions {
             hosts.push(self.survey(session).await);
+        }
+        hosts
+    }
+
+    /// Checks the hosts of [`Self::survey_all`], and plans their work.
+    pub(super) async fn run(
+        &self,
+        mut hosts: Vec<Host<'a>>,
+        uploads: &'a [Upload],
+    ) -> Vec<Host<'a>> {
+        for host in hosts.iter_mut().filter(|host| host.state.is_some() && self.is_target(host)) {
+            let (Host { session, survey, binaries, .. }, spec) = (&*host, self.setup.spec);
+            let planned = Transfer::plan(spec, uploads, session, survey, binaries, host.is_new());
+            match Box::pin(planned).await {
+                Ok(transfer) => host.transfer = transfer,
+                Err(error) => host.fail(&error),
+            }
+            host.findings.warnings.append(&mut host.transfer.warnings);
+            host.survey.needs_restart |= host.transfer.config.is_some();
         }
         let has_new = hosts.iter().any(|host| host.is_new() && self.is_target(host));
         for host in &mut hosts {
@@ -129,6 +149,7 @@ impl<'a> Inspection<'a> {
             version: String::new(),
             entry_version: control::ENTRY_VERSION,
             work: Work::default(),
+            binaries: Binaries::default(),
             transfer: Transfer::default(),
             findings: Findings::default(),
             prober: None,
@@ -144,7 +165,7 @@ impl<'a> Inspection<'a> {
         host
     }
 
-    async fn classify(&self, host: &mut Host<'a>, mut survey: Survey) -> Result<(), String> {
+    async fn classify(&self, host: &mut Host<'a>, survey: Survey) -> Result<(), String> {
         let spec = self.setup.spec;
         route::choose(spec, &host.session, survey.running.is_some()).await;
         let answer = self.agents.dial(host.name()).await;
@@ -167,13 +188,7 @@ impl<'a> Inspection<'a> {
             }
             Err(problem) => return Err(problem),
         }
-        if self.is_target(host) {
-            let is_new = state == AgentState::New;
-            let planned = Transfer::plan(spec, self.uploads, &host.session, &survey, is_new);
-            host.transfer = Box::pin(planned).await.map_err(|error| error.to_string())?;
-            host.findings.warnings.append(&mut host.transfer.warnings);
-            survey.needs_restart |= host.transfer.config.is_some();
-        }
+        host.binaries = Binaries::list(spec, &host.session).await.map_err(|it| it.to_string())?;
         (host.state, host.survey) = (Some(state), survey);
         Ok(())
     }

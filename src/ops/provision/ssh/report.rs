@@ -15,6 +15,9 @@ pub struct HostPlan {
     pub(super) warnings: Vec<String>,
     #[serde(skip)]
     pub(super) summary: String,
+    /// Whether a file other than a binary is copied or allowed.
+    #[serde(skip)]
+    pub(super) has_secrets: bool,
 }
 
 impl HostPlan {
@@ -44,7 +47,8 @@ impl HostPlan {
         let idle = if host.findings.is_skipped { "not checked, no change" } else { "no change" };
         let summary = if texts.is_empty() { idle.to_owned() } else { texts.join(", ") };
         let (problems, warnings) = (host.findings.problems.clone(), host.findings.warnings.clone());
-        Self { host: host.name().to_owned(), actions, problems, warnings, summary }
+        let has_secrets = host.transfer.has_secrets;
+        Self { host: host.name().to_owned(), actions, problems, warnings, summary, has_secrets }
     }
 }
 

@@ -110,6 +110,28 @@ impl Session {
         input: &[&[u8]],
         limit: Duration,
     ) -> Result<String, SshError> {
+        let output = self.output(script, arguments, input, limit).await?;
+        own_output(&output).ok_or_else(|| self.explain(&output))
+    }
+
+    /// Like [`Self::run`], for output that is not text.
+    pub(super) async fn read(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        limit: Duration,
+    ) -> Result<Vec<u8>, SshError> {
+        let output = self.output(script, arguments, &[], limit).await?;
+        own_bytes(&output).map(Vec::from).ok_or_else(|| self.explain(&output))
+    }
+
+    async fn output(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        input: &[&[u8]],
+        limit: Duration,
+    ) -> Result<Output, SshError> {
         let mut child = Box::pin(self.spawn()).await?;
         let (stdin, framed) = (child.stdin.take(), frame(script, arguments));
         let send = async move {
@@ -124,8 +146,7 @@ impl Session {
         let both = async { tokio::join!(send, child.wait_with_output()).1 };
         let output = tokio::time::timeout(limit, both).await;
         let output = output.map_err(|_elapsed| SshError::Timeout(limit))?;
-        let output = output.map_err(SshError::Spawn)?;
-        own_output(&output).ok_or_else(|| self.explain(&output))
+        output.map_err(SshError::Spawn)
     }
 
     /// Classifies a failed run.
@@ -161,10 +182,16 @@ impl Session {
 
 /// The output of a script that ran and succeeded.
 fn own_output(output: &Output) -> Option<String> {
-    let text = String::from_utf8_lossy(&output.stdout);
-    let (_, rest) = text.split_once(START).filter(|_| output.status.success())?;
+    own_bytes(output).map(|it| String::from_utf8_lossy(it).into_owned())
+}
+
+fn own_bytes(output: &Output) -> Option<&[u8]> {
+    let all = output.status.success().then_some(&output.stdout)?;
+    let start = all.windows(START.len()).position(|it| it == START.as_bytes())?;
+    let rest = &all[start + START.len()..];
     // A script that ends with `exec` prints no end mark.
-    Some(rest.rsplit_once(END).map_or(rest, |(own, _)| own).to_owned())
+    let end = rest.windows(END.len()).rposition(|it| it == END.as_bytes());
+    Some(&rest[..end.unwrap_or(rest.len())])
 }
 
 /// Encodes a script for [`LOADER`]. The braces make a truncated script a syntax error.

@@ -14,7 +14,9 @@ use super::{
     node_files,
     programs::Program,
     session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
+    supply::Binaries,
     survey::Survey,
+    tarball,
 };
 use crate::{
     host_files::is_copy,
@@ -28,7 +30,6 @@ use crate::{
 
 const CONFIG: &str = "/etc/etcd-manager/agent.toml";
 const CHECKSUM: &str = r#"[ ! -e "$1" ] || sha256sum <"$1""#;
-const MISSING: &str = r#"[ -e "$1" ] || echo etcd-manager-missing"#;
 /// Runs a binary that is already on the host, without privileges. A failure is left to the agent.
 const VERSION: &str = r#"timeout 20 chroot --userspec=65534:65534 / "$1" --version || true"#;
 /// Runs a temporary copy of a binary. etcd before 3.5 needs the variable on aarch64.
@@ -71,6 +72,8 @@ pub(super) struct Transfer<'a> {
     pub(super) copies: Vec<(&'a Upload, Option<String>)>,
     /// The new `agent.toml`, with the checksum of the present one.
     pub(super) config: Option<(Program, String)>,
+    /// Whether a file other than a binary is copied or allowed.
+    pub(super) has_secrets: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -89,7 +92,10 @@ pub(super) fn read(
             |cause: String| Failure::new(USAGE, format!("cannot copy {argument}: {cause}"));
         let (local, path, kind) =
             files::resolve(spec, argument).map_err(|error| unusable(error.to_string()))?;
-        let bytes = fs::read(local).map_err(|error| unusable(error.to_string()))?;
+        let mut bytes = fs::read(local).map_err(|error| unusable(error.to_string()))?;
+        if kind == Kind::Binary && tarball::is_tarball(&bytes) {
+            (bytes, _) = tarball::unpack(&bytes).map_err(|error| unusable(error.to_string()))?;
+        }
         if bytes.is_empty() {
             return Err(unusable("the file is empty".to_owned()));
         }
@@ -104,7 +110,9 @@ pub(super) fn read(
         reporter.error(&format!("warning: {text}"));
     }
     let copies = copies_of(spec)?;
-    let attachments = copies.attachments(disk, spec);
+    let mut attachments = copies.attachments(disk, spec);
+    // These may come from the backups, so none may take the place of a binary.
+    attachments.retain(|it| !spec.stock_binaries().contains(it.as_path()));
     let attached = attachments.iter().map(|it| (it.as_path(), Kind::Credentials));
     for (path, kind) in attached.chain(files::expected(spec, None)) {
         if kind == Kind::Binary {
@@ -163,19 +171,18 @@ pub(super) fn keep(
 }
 
 /// The warning for a host whose file differs from this machine's copy.
-fn differs(upload: &Upload, local: &Path) -> String {
-    let (path, local) = (upload.path.display(), shown(local));
+fn differs(upload: &Upload) -> Option<String> {
+    let (path, local) = (upload.path.display(), shown(upload.stored.as_ref()?));
     let text = format!(
         "{path} differs from {local}, which new hosts receive. Update that copy from the host"
     );
     match upload.kind {
         Kind::Credentials => {
-            format!("{text}, or replace the host's file with `--copy {local}={path}`")
+            Some(format!("{text}, or replace the host's file with `--copy {local}={path}`"))
         }
-        Kind::BackupKey | Kind::NodeFile(_) => text,
-        Kind::Binary => format!(
-            "{path} differs from {local}, which new hosts receive. If the host's binary is the right one, delete that copy"
-        ),
+        Kind::BackupKey | Kind::NodeFile(_) => Some(text),
+        // A host's binary is compared with `binaries.sum` instead.
+        Kind::Binary => None,
     }
 }
 
@@ -186,6 +193,7 @@ impl<'a> Transfer<'a> {
         uploads: &'a [Upload],
         session: &Session,
         survey: &Survey,
+        binaries: &Binaries,
         is_new: bool,
     ) -> Result<Self, TransferError> {
         let (mut transfer, mut named) = (Self::default(), Vec::new());
@@ -199,25 +207,19 @@ impl<'a> Transfer<'a> {
             let mut program = None;
             if let Some(upload) = files::select(uploads, path, &survey.machine)? {
                 named.extend(in_spec.contains_key(path).then_some(upload));
-                let output = session.run(CHECKSUM, &[&name], &[], SCRIPT_MAX).await?;
+                let output = match kind {
+                    Kind::Binary => binaries.sha256.get(path).cloned().unwrap_or_default(),
+                    _ => session.run(CHECKSUM, &[&name], &[], SCRIPT_MAX).await?,
+                };
                 let present = output.split_whitespace().next();
                 if present.is_some_and(|sum| sum != upload.content.sha256) {
-                    transfer.warnings.extend(upload.stored.iter().map(|it| differs(upload, it)));
+                    transfer.warnings.extend(differs(upload));
                 }
                 if upload.is_needed(present)? {
                     transfer.copies.push((upload, present.map(str::to_owned)));
                     if kind == Kind::Binary {
                         program = Some(try_binary(session, &survey.dir, upload).await?);
                     }
-                }
-            } else if kind == Kind::Binary && !is_new {
-                // On a new host, the probe reports this.
-                let output = session.run(MISSING, &[&name], &[], SCRIPT_MAX).await?;
-                if output.contains("etcd-manager-missing") {
-                    transfer.warnings.push(format!(
-                        "the spec names {name}, which is missing. Install it with `etcd-manager apply --ssh {} --copy FILE`",
-                        session.user
-                    ));
                 }
             }
             if program.is_none() && kind == Kind::Binary && is_new && spec.etcd_version.is_some() {
@@ -235,10 +237,13 @@ impl<'a> Transfer<'a> {
             }
             named.push(upload);
         }
+        transfer.has_secrets = transfer.copies.iter().any(|(it, _)| it.kind != Kind::Binary);
         // `join` writes the lists of a host that is not configured yet.
         if !named.is_empty() && survey.configured_as.is_some() {
             let before = session.run(r#"cat "$1""#, &[CONFIG], &[], SCRIPT_MAX).await?;
             let after = files::allow(&before, &named)?;
+            named.retain(|it| it.kind != Kind::Binary);
+            transfer.has_secrets |= files::allow(&before, &named)?.is_some();
             transfer.config =
                 after.map(|it| (Program::new(it.into()), Program::new(before.into()).sha256));
         }
