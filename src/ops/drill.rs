@@ -134,7 +134,12 @@ fn test_file(
             "it is an etcd database without a checksum, like a copy of member/snap/db, and may lack the latest writes. Use a file from `etcdctl snapshot save`",
         ));
     }
-    let (facts, content) = backup::read_snapshot(disk, &file)?;
+    let (facts, content) = backup::read_snapshot(disk, &file).map_err(|error| {
+        if error.kind() == io::ErrorKind::InvalidData {
+            return Failure::failed(format!("{error}. {}", rescue::RESCUE_ADVICE));
+        }
+        error.into()
+    })?;
     require_space(content.bytes, scratch, environment)?;
     let Restored { store, keys, .. } = test_restore(&file, facts.revision, scratch, environment)?;
     let (keys, _) =

@@ -12,10 +12,11 @@ use std::{
 use backup::SnapshotUse;
 use base::ErrorChain;
 pub use rescue::Verdict;
-use rescue::{Doubt, Report, RescueError, Workspace};
+use rescue::{Doubt, Report, RescueError, Uncertainty, Workspace};
 use serde::Serialize;
 
 use crate::{
+    catalog::history::REVISION_BUMP,
     drill,
     environment::Environment,
     outcome::{Failure, REFUSED, USAGE},
@@ -77,6 +78,9 @@ fn require_new(snapshot: &Path) -> Result<(), Failure> {
 fn work_dir(request: &RescueRequest) -> Result<PathBuf, Failure> {
     let (dir, setting) = match &request.to {
         Some(to) => {
+            if to.as_os_str().as_encoded_bytes().ends_with(b"/") {
+                return Err(Failure::new(USAGE, "--to takes the name of a file, not a directory"));
+            }
             require_new(to)?;
             (std::path::absolute(to)?.with_file_name(""), "--to")
         }
@@ -123,6 +127,7 @@ fn build(
     else {
         return Ok(rescued);
     };
+    meter.set_notice(Some("restoring the snapshot as a test".to_owned()));
     test(&snapshot, report, scratch, environment)?;
     let SnapshotUse { is_kubernetes, alarms } = SnapshotUse::read(disk, &snapshot)?;
     require_new(to)?;
@@ -132,7 +137,10 @@ fn build(
     }
     disk.rename(&snapshot, to)?;
     let version = report.etcd_version.as_deref().unwrap_or(ASSUMED_VERSION);
-    let facts = RestoreFacts { version, voters: &report.voters, is_kubernetes, alarms: &alarms };
+    // The log does not show by how much an earlier restore has raised the revision.
+    let lag = if report.uncertain.contains(&Uncertainty::Unlinked) { REVISION_BUMP } else { 0 };
+    let voters = &report.voters;
+    let facts = RestoreFacts { version, voters, lag, is_kubernetes, alarms: &alarms };
     let file = rescued.file.insert(to.display().to_string());
     rescued.commands = restore_commands(facts, file, base::unix_ms(environment.clock.wall()));
     Ok(rescued)
@@ -179,7 +187,9 @@ fn failure(error: &RescueError, request: &RescueRequest) -> Failure {
             REFUSED,
             "Stop it, and whatever restarts it. If it serves clients, take a snapshot with `etcdctl snapshot save` instead",
         ),
-        RescueError::Unrelated { .. } => (REFUSED, "Leave one of them out"),
+        RescueError::Unrelated { .. } => {
+            (REFUSED, "Rescue each one alone, and compare the results")
+        }
         RescueError::TooNew { .. } => (REFUSED, "Upgrade etcd-manager"),
         _ => {
             let place = if request.to.is_some() { "the directory of --to" } else { "TMPDIR" };

@@ -106,7 +106,7 @@ impl<'a> Draft<'a> {
 /// The revisions that none of `trees` covers.
 pub(crate) fn unaccounted(evidence: &Evidence<'_>, trees: &[&Tree]) -> Ranges {
     let add = |known: Ranges, tree: &&Tree| {
-        let edges = tree.edges.iter().filter(|_| !evidence.is_sound(tree));
+        let edges = tree.edges.iter().filter(|_| evidence.may_have_reused(tree));
         known.with(tree.covered.without(edges).iter())
     };
     trees.iter().fold(Ranges::default(), add).inverse()

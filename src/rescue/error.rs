@@ -10,7 +10,7 @@ pub enum RescueError {
     NoMember(PathBuf),
     #[error("{} is in use by a running etcd", .0.display())]
     InUse(PathBuf),
-    #[error("{} and {} are not from the same history: {why}", one.display(), other.display())]
+    #[error("{} and {} do not seem to be from the same history: {why}", one.display(), other.display())]
     Unrelated { one: PathBuf, other: PathBuf, why: String },
     #[error("{} was written by etcd {}.{}, which this build does not know", path.display(), version.0, version.1)]
     TooNew { path: PathBuf, version: (u64, u64) },

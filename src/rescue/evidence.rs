@@ -134,6 +134,7 @@ impl<'a> Evidence<'a> {
         self.rows.sort_unstable_by_key(|it| (it.rev, it.file, it.offset));
         history::require_one(&self.rows, &self.files)?;
         let puts = Puts::of(&self.log);
+        history::require_link(&self.rows, &self.files, &self.trees, &self.log, &puts)?;
         let copies = self.rows.chunk_by(|a, b| a.rev == b.rev);
         self.rows = copies.map(|it| history::best(it, &self.files, &puts)).collect();
         self.anchors = Anchors::find(&self.rows, &puts);
@@ -196,6 +197,22 @@ impl<'a> Evidence<'a> {
 
     pub(crate) fn is_sound(&self, tree: &Tree) -> bool {
         self.condition(tree) <= Condition::Sound
+    }
+
+    /// Whether a later commit may have overwritten a tree's pages. A subtree that it wrote in the
+    /// place of the root looks sound.
+    pub(crate) fn may_have_reused(&self, tree: &Tree) -> bool {
+        let is_outdated = |file: &File| !tree.is_latest || Some(file.revision) > tree.revision;
+        match self.condition(tree) {
+            Condition::Checksummed => false,
+            Condition::Sound => self.files.get(&tree.file).is_some_and(is_outdated),
+            Condition::Holed | Condition::Mixed => true,
+        }
+    }
+
+    /// Whether the log has writes, and a file's tree has no known place among them.
+    pub(crate) fn is_unlinked(&self, tree: &Tree) -> bool {
+        !tree.matches_log && self.files.contains_key(&tree.file) && self.log.has_writes()
     }
 
     /// Whether an outdated page of a small bucket is unlikely, or would be noticed. In a damaged

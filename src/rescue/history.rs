@@ -11,8 +11,9 @@ use wire::walpb::Metadata;
 
 use crate::{
     anchors::Puts,
-    database::Condition,
+    database::{Condition, Tree},
     error::RescueError,
+    log::Log,
     rows::{Proof, Row},
 };
 
@@ -96,6 +97,36 @@ pub(crate) fn require_one(rows: &[Row], files: &Files) -> Result<(), RescueError
         });
     }
     Ok(())
+}
+
+/// Refuses a lone file that would displace the other sources, although it shares no write with any
+/// of them. A file that may precede the log is accepted, and the result is then partial.
+pub(crate) fn require_link(
+    rows: &[Row],
+    files: &Files,
+    trees: &[Tree],
+    log: &Log,
+    puts: &Puts<'_>,
+) -> Result<(), RescueError> {
+    let Some((number, file)) = files.iter().max_by_key(|it| it.1.revision) else { return Ok(()) };
+    let is_lone = |it: &&Tree| it.file == *number && !it.matches_log && file.is_sound();
+    let Some(tree) = trees.iter().find(is_lone).filter(|_| file.revision > 1) else {
+        return Ok(());
+    };
+    let is_linked = rows.chunk_by(|a, b| a.rev == b.rev).any(|copies| {
+        per_file(copies).filter(|it| it.file == *number).any(|own| {
+            (own.content.bytes > 0 && !puts.matching(own).is_empty())
+                || copies.iter().any(|it| it.file != own.file && it.equals(own))
+        })
+    });
+    let cannot_precede =
+        log.begins_empty() || (log.restored_at.is_none() && tree.index > log.last());
+    let other = files.iter().find(|it| it.0 != number && it.1.revision > 1).map(|it| &it.1.path);
+    let other = other.or_else(|| (cannot_precede && log.has_writes()).then_some(&log.dir));
+    other.filter(|_| !is_linked).map_or(Ok(()), |other| {
+        let why = "they have no write in common".to_owned();
+        Err(RescueError::Unrelated { one: file.path.clone(), other: other.clone(), why })
+    })
 }
 
 /// Chooses among the copies of one row, and exposes the files whose trees have a wrong one.

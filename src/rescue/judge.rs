@@ -8,10 +8,11 @@ use crate::{
     cluster::Cluster,
     database::{Condition, Tree},
     draft::{Draft, unaccounted},
-    evidence::Evidence,
+    effects::Effect,
+    log::effects,
     ranges::END,
     report::{Access, DamageKind, Doubt, Later, Report, Uncertainty, Verdict},
-    rows::{KeyId, Origin, Proof, Row},
+    rows::{KeyId, Origin, Proof, Rev, Row},
 };
 
 pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
@@ -65,7 +66,8 @@ pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
 }
 
 /// Completes the report of the chosen draft.
-pub(crate) fn add_cluster(report: &mut Report, cluster: &Cluster, evidence: &Evidence<'_>) {
+pub(crate) fn add_cluster(report: &mut Report, cluster: &Cluster, draft: &Draft<'_>) {
+    let evidence = draft.evidence;
     let mixed = evidence.files.values().filter(|it| it.condition.get() == Condition::Mixed);
     report.damage.extend(mixed.map(|it| DamageKind::Inconsistent.at(&it.path)));
     report.damage.extend(cluster.damage.iter().cloned());
@@ -74,6 +76,9 @@ pub(crate) fn add_cluster(report: &mut Report, cluster: &Cluster, evidence: &Evi
     let unread = voters.iter().filter(|it| !evidence.log.witnesses.contains(&it.id.get())).count();
     if report.later_writes == Later::NoSign && unread > voters.len() / 2 {
         report.later_writes = Later::OnOtherMembers;
+    }
+    if voters.len() > 1 {
+        doubt_uncommitted(report, draft, &Vec::from_iter(voters.iter().map(|it| it.id.get())));
     }
     let name =
         |it: &state::Member| if it.name.is_empty() { it.id.to_string() } else { it.name.clone() };
@@ -87,6 +92,30 @@ pub(crate) fn add_cluster(report: &mut Report, cluster: &Cluster, evidence: &Evi
         Verdict::Failed if report.v2_keys => Verdict::Partial,
         verdict => verdict,
     };
+}
+
+/// Without a majority of the logs, the last entries may be those of a deposed leader.
+fn doubt_uncommitted(report: &mut Report, draft: &Draft<'_>, voters: &[u64]) {
+    let (log, pool) = (&draft.evidence.log, &draft.evidence.pool);
+    let entries = log.between(log.committed(voters).max(draft.newest.index), draft.end.index);
+    report.uncommitted_entries = entries.len() as u64;
+    if effects(entries).all(|it| matches!(it.1, Effect::Cluster | Effect::Compact(_))) {
+        return;
+    }
+    report.uncertain.insert(Uncertainty::Uncommitted);
+    if report.verdict == Verdict::Complete {
+        report.verdict = Verdict::Partial;
+    }
+    // An entry creates at most one revision.
+    let first = draft.end.revision - report.uncommitted_entries.cast_signed() + 1;
+    let rows = draft.rows.range(Rev::first(first)..).map(|it| it.1).filter(|it| !it.is_reachable);
+    let mut doubts: BTreeMap<_, _> = report.doubtful.drain(..).map(|it| (it.1, it.0)).collect();
+    for row in rows {
+        let doubt = doubts.entry(pool.name(row.content.key).to_vec()).or_insert(Doubt::Inferred);
+        *doubt = Doubt::Inferred.min(*doubt);
+    }
+    report.doubtful = doubts.into_iter().map(|it| (it.1, it.0)).collect();
+    report.doubtful.sort_unstable();
 }
 
 fn doubts(draft: &Draft<'_>, live: &[&Row], last_lost: i64) -> BTreeMap<KeyId, Doubt> {

@@ -74,7 +74,7 @@ pub fn rescue(
     }
     let (draft, mut report) = best;
     let cluster = cluster::read(&draft)?;
-    judge::add_cluster(&mut report, &cluster, &evidence);
+    judge::add_cluster(&mut report, &cluster, &draft);
     if let Some(to) = to.filter(|_| report.verdict != Verdict::Failed) {
         write::snapshot(&draft, &cluster, to)?;
     }

@@ -131,6 +131,10 @@ pub(crate) struct Log {
     pub(crate) restored_at: Option<u64>,
     /// The members whose logs have an undamaged end.
     pub(crate) witnesses: BTreeSet<u64>,
+    /// For each member, the last term and index of its log.
+    ends: BTreeMap<u64, (u64, u64)>,
+    /// The directory of the most recent log.
+    pub(crate) dir: PathBuf,
     segments: RefCell<Vec<Segment>>,
 }
 
@@ -173,6 +177,9 @@ impl Log {
     /// Takes the log that raft would elect, and fills its gaps from the others.
     pub(crate) fn merge(&mut self, mut logs: Vec<MemberLog>) -> Result<(), RescueError> {
         logs.sort_by_key(|it| Reverse(it.end()));
+        self.dir = logs.first().map(|it| it.dir.clone()).unwrap_or_default();
+        self.ends =
+            logs.iter().rev().filter_map(|it| Some((it.identity?.node_id, it.end()))).collect();
         let mut merged: BTreeMap<u64, (Logged, usize)> = BTreeMap::new();
         for position in 0..logs.len() {
             for entry in std::mem::take(&mut logs[position].entries).into_iter().rev() {
@@ -210,6 +217,20 @@ impl Log {
         let run = self.run_after(0);
         self.restored_at.is_none()
             && run.last().is_some_and(|it| it.term > 1 && it.index == self.last())
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        effects(&self.entries)
+            .any(|it| matches!(it.1, Effect::Put(..) | Effect::Delete(..) | Effect::Keeps(_)))
+    }
+
+    /// The last entry that no later leader can have replaced.
+    pub(crate) fn committed(&self, voters: &[u64]) -> u64 {
+        let term = self.entries.last().map_or(0, |it| it.term);
+        let ends = voters.iter().filter_map(|it| self.ends.get(it)).filter(|it| it.0 == term);
+        let mut indexes: Vec<_> = ends.map(|it| it.1).collect();
+        indexes.sort_unstable_by_key(|it| Reverse(*it));
+        self.commit.max(indexes.get(voters.len() / 2).copied().unwrap_or(0))
     }
 
     pub(crate) fn last(&self) -> u64 {

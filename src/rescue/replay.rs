@@ -46,7 +46,9 @@ pub(crate) fn all(draft: &mut Draft<'_>) -> Result<(), RescueError> {
         || draft.trees.iter().any(|it| {
             it.file != tree.file && (it.index, it.revision) == (tree.index, tree.revision)
         });
-    if tree.revision != Some(draft.end.revision) || !is_confirmed {
+    let is_unlinked = evidence.is_unlinked(tree);
+    draft.uncertain.extend(is_unlinked.then_some(Uncertainty::Unlinked));
+    if tree.revision != Some(draft.end.revision) || !is_confirmed || is_unlinked {
         draft.uncertain.insert(Uncertainty::End);
         draft.end.index = draft.end.index.max(evidence.log.last());
     }

@@ -117,6 +117,10 @@ pub enum Uncertainty {
     Replay,
     /// Leases and users may belong to another moment than the keys.
     End,
+    /// The newest database has no known place in the log, and may be another cluster's.
+    Unlinked,
+    /// Another leader may have replaced the last entries.
+    Uncommitted,
     Leases,
     V2Keys,
 }

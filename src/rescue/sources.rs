@@ -62,6 +62,8 @@ pub(crate) fn locate(disk: &dyn Disk, path: &Path) -> Result<Source, RescueError
     } else if wal::exists(disk, path).map_err(unreadable(path))? {
         let _locks = lock(&Layout::new(path, path))?;
         return Ok(Source { wal: Some(path.to_owned()), _locks, ..Source::default() });
+    } else if has("db") && path.ends_with("snap") {
+        layout_of(&path.with_file_name(""))
     } else {
         return Err(RescueError::NoMember(path.to_owned()));
     };

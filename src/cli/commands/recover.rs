@@ -32,7 +32,8 @@ use crate::{
     ui::Ui,
 };
 
-const NO_LOG: &str = "no member has usable data, so the cluster can only be restored from a backup";
+const NO_LOG: &str = "no member has usable data, so the cluster must be restored";
+const RESCUE: &str = "If damaged data directories remain, `etcd-manager rescue DATA-DIR...` can save them without a backup, and may find later writes (docs/handbook/rescue.md)";
 const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--output json` to see which backup it would restore";
 
 #[derive(Debug, Args)]
@@ -290,6 +291,7 @@ impl Job<'_> {
             return Err(Failure::new(REFUSED, text));
         }
         let verb = if arguments.dry_run { "would restore" } else { "will restore" };
+        ui.error(RESCUE);
         ui.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
         let restore = RestoreRequest {
             confirm_lost: false,

@@ -42,7 +42,7 @@ pub(crate) async fn run(
         rescued
     } else {
         ui.start_progress(output);
-        ui.step("Examining the sources".to_owned());
+        ui.step("Rescuing".to_owned());
         let rescued = polling(&environment.meter, |it| ui.update(&|| it.to_owned()), work).await;
         ui.clear();
         let rescued = rescued?;

@@ -30,14 +30,18 @@ impl std::fmt::Debug for Files {
 }
 
 impl Files {
-    /// Reads files and directories, and follows links. A path with an error is left out.
+    /// Reads files and directories, and follows links. An entry that is missing or unreadable is
+    /// left out. So is a whole path after any other error.
     pub(crate) fn collect(paths: &[PathBuf]) -> (Self, Vec<io::Error>) {
         let (mut all, mut budget, mut errors) = (Self::default(), BYTES_MAX, Vec::new());
         for path in paths {
             let (mut own, mut left) = (Self::default(), budget);
             let has_parent = path.components().any(|it| it == Component::ParentDir);
             let full = if has_parent { path.canonicalize() } else { std::path::absolute(path) };
-            match full.map_err(|it| naming(path, &it)).and_then(|it| own.add(&it, &mut left)) {
+            match full
+                .map_err(|it| naming(path, &it))
+                .and_then(|it| own.add(&it, &mut left, &mut errors))
+            {
                 Ok(()) if own.0.is_empty() => {
                     errors.push(naming(path, &io::Error::other("it has no regular file")));
                 }
@@ -51,7 +55,12 @@ impl Files {
         (all, errors)
     }
 
-    fn add(&mut self, path: &Path, budget: &mut u64) -> io::Result<()> {
+    fn add(
+        &mut self,
+        path: &Path,
+        budget: &mut u64,
+        errors: &mut Vec<io::Error>,
+    ) -> io::Result<()> {
         let failed = |error| naming(path, &error);
         let (found, mut content) = (path.metadata().map_err(failed)?, Vec::new());
         if found.is_file() {
@@ -66,7 +75,17 @@ impl Files {
             self.0.insert(path.components().skip(1).collect(), content);
         } else if found.is_dir() {
             for entry in fs::read_dir(path).map_err(failed)? {
-                self.add(&entry.map_err(failed)?.path(), budget)?;
+                match self.add(&entry.map_err(failed)?.path(), budget, errors) {
+                    Err(it)
+                        if matches!(
+                            it.kind(),
+                            ErrorKind::NotFound | ErrorKind::PermissionDenied
+                        ) =>
+                    {
+                        errors.push(it);
+                    }
+                    added => added?,
+                }
             }
         }
         Ok(())
@@ -186,8 +205,10 @@ mod tests {
         fs::File::create(&paths[0]).unwrap().set_len(BYTES_MAX).unwrap();
         fs::create_dir_all(&paths[2]).unwrap();
         std::os::unix::fs::symlink(".", paths[2].join("again")).unwrap();
-        fs::File::create(&paths[3]).unwrap();
+        fs::create_dir_all(&paths[3]).unwrap();
+        fs::File::create(paths[3].join("key")).unwrap();
+        std::os::unix::fs::symlink("gone", paths[3].join("dangling")).unwrap();
         let (files, errors) = Files::collect(&paths);
-        assert_eq!((files.0.len(), errors.len()), (1, 3));
+        assert_eq!((files.0.len(), errors.len()), (1, 4));
     }
 }

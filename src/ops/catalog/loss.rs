@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, fmt};
 
+use agent::layout::printable;
 use backup::{BackupId, Catalog, EpochCause, Manifest};
 
 use super::{
@@ -14,7 +15,7 @@ use crate::outcome::{Failure, USAGE};
 struct Loss<'a> {
     /// The last backup that has the data.
     before: &'a Manifest,
-    /// The latest backup of the epoch that followed.
+    /// A later backup that lacks the data, unless it has been brought back.
     after: &'a Manifest,
     cause: EpochCause,
 }
@@ -22,15 +23,33 @@ struct Loss<'a> {
 impl fmt::Display for Loss<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = self.before.keys.zip(self.after.keys);
-        let counts = counts.map(|(old, new)| format!(" (keys before: {old}, after: {new})"));
+        let counts =
+            counts.map(|(old, new)| format!(" (keys before: {old}; in {}: {new})", self.after.id));
         write!(
             f,
-            "the cluster may have lost data: {}{}. `--id {}` selects the last backup before that",
+            "the cluster may have lost data: {}{}. `--id {}` selects the last backup before that{}",
             describe(self.cause),
             counts.unwrap_or_default(),
-            self.before.id
+            self.before.id,
+            other_origin(self.before, self.after, self.cause).unwrap_or_default()
         )
     }
+}
+
+/// A sentence if the cause may be a second cluster with the same name and job.
+pub(crate) fn other_origin(
+    before: &Manifest,
+    after: &Manifest,
+    cause: EpochCause,
+) -> Option<String> {
+    let origin = |it: &Manifest| {
+        let job = it.job()?;
+        Some(printable(&format!("host {} with {}", job.host, job.endpoints.join(","))))
+    };
+    let (old, new) = (origin(before)?, origin(after)?);
+    (old != new && cause != EpochCause::KeysGone).then(|| format!(
+        ". The earlier backup is from {old}, and the later one from {new}. If these are two clusters, restore neither into the other, and give each its own --name"
+    ))
 }
 
 pub(crate) const fn is_loss(cause: EpochCause) -> bool {
@@ -41,7 +60,7 @@ pub(crate) const fn describe(cause: EpochCause) -> &'static str {
     match cause {
         EpochCause::OtherCluster => "the cluster ID has changed",
         EpochCause::OtherHistory => "the cluster was rolled back, created again or replaced",
-        EpochCause::KeysGone => "more than half of the keys without a lease are gone",
+        EpochCause::KeysGone => "more than half of the keys without a lease disappeared",
         EpochCause::Restored => "the cluster was restored from a backup",
         EpochCause::Unreadable => "that backup is archived or cannot be read",
         EpochCause::Uncounted => "most keys may be gone, but it is unknown how many had a lease",
@@ -68,6 +87,11 @@ fn unresolved(catalog: &Catalog) -> Result<Vec<Loss<'_>>, Failure> {
             }
         }
     }
+    for loss in between_jobs(catalog) {
+        if losses.iter().all(|it| it.before != loss.before) {
+            losses.push(loss);
+        }
+    }
     for later in restored {
         losses.retain(|it| !follows(later.id, it) || has_lost_keys(it.before, later) == Some(true));
     }
@@ -82,6 +106,18 @@ fn unresolved(catalog: &Catalog) -> Result<Vec<Loss<'_>>, Failure> {
     }
     losses.sort_by_key(|it| Reverse(by_time(it.before.id)));
     Ok(losses)
+}
+
+/// The losses before a job's first backup, which it had nothing to compare with.
+fn between_jobs(catalog: &Catalog) -> impl Iterator<Item = Loss<'_>> {
+    let all = || catalog.sources().iter().flat_map(manifests).filter(|it| it.unmanaged.is_some());
+    catalog.sources().iter().filter_map(move |source| {
+        let after = manifests(source).next_back()?;
+        let earlier = all().filter(|it| it.uuid != after.uuid);
+        let before = earlier.filter(|it| by_time(it.id) < by_time(after.id));
+        let before = before.max_by_key(|it| by_time(it.id))?;
+        has_lost_keys(before, after)?.then_some(Loss { before, after, cause: EpochCause::KeysGone })
+    })
 }
 
 /// The second rule is for a job whose clock was ahead before the loss.

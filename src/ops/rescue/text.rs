@@ -27,7 +27,10 @@ pub fn report(rescued: &Rescued, request: &RescueRequest) -> Vec<String> {
     section("Damage", damage.chain(report.damage.is_empty().then(|| none.to_owned())).collect());
     if report.verdict != Verdict::Failed {
         section("Can be saved", saved(report));
-        section("Lost or doubtful", losses(rescued));
+        let is_lossless =
+            report.verdict == Verdict::Complete && report.later_writes == Later::NoSign;
+        let nothing = || vec!["Nothing. The log shows no later writes.".to_owned()];
+        section("Lost or doubtful", if is_lossless { nothing() } else { losses(rescued) });
     }
     lines.extend(wrap(&verdict(report), "", WIDTH));
     if report.verdict != Verdict::Failed {
@@ -105,7 +108,7 @@ fn saved(report: &Report) -> Vec<String> {
     items.extend(report.v2_keys.then(|| "The keys of API v2.".to_owned()));
     items.extend((report.uncommitted_entries > 0).then(|| {
         format!(
-            "This includes the last {} in the log, which may not have been committed.",
+            "This includes {} from the end of the log, which may not have been committed.",
             counted(report.uncommitted_entries, "request")
         )
     }));
@@ -125,7 +128,7 @@ fn losses(rescued: &Rescued) -> Vec<String> {
         let more =
             if more > 0 { format!(" and {}", counted(more, "more range")) } else { String::new() };
         items.push(format!(
-            "Keys that were last written in revisions {}{more} may be missing. Their names are unknown.",
+            "Keys may be missing, and their names are unknown. Lost revisions: {}{more}.",
             shown.join(", ")
         ));
     }
@@ -139,7 +142,7 @@ fn losses(rescued: &Rescued) -> Vec<String> {
     let later = match report.later_writes {
         Later::NoSign => "The log shows no later writes.",
         Later::Possible => {
-            "Later writes may be lost, because the end of the log is missing or damaged."
+            "Later writes may be lost: the log is missing, is damaged at its end, or cannot be connected to a database."
         }
         Later::OnOtherMembers => {
             "The other members may have later writes. Add their data directories as sources."
@@ -158,7 +161,9 @@ const fn meaning(doubt: Doubt) -> &'static str {
             "the value has a block of zeroes, or differs from the log or another copy"
         }
         Doubt::Inferred => "the log has a write or deletion, and its outcome had to be guessed",
-        Doubt::MaybeDeleted => "the key may have been deleted or changed, and has then returned",
+        Doubt::MaybeDeleted => {
+            "the key may have been deleted or changed since, and a large value may be torn"
+        }
         Doubt::LeaseLost => {
             "the lease is lost, so the key expires an hour after the restore unless it is renewed"
         }
@@ -180,6 +185,12 @@ const fn uncertainty(it: Uncertainty) -> &'static str {
         Uncertainty::End => {
             "The last writes could not be checked against the log. Keys and leases may be from different moments."
         }
+        Uncertainty::Unlinked => {
+            "Nothing shows that the snapshot or db file belongs to the log. Check that both are of this cluster. The log's writes were added to it by guess."
+        }
+        Uncertainty::Uncommitted => {
+            "The cluster may have discarded the last requests in the log. The other members' data directories can settle that."
+        }
         Uncertainty::Leases => "Leases may be missing, or may have returned.",
         Uncertainty::V2Keys => "The keys of API v2 may lack changes.",
     }
@@ -187,6 +198,7 @@ const fn uncertainty(it: Uncertainty) -> &'static str {
 
 fn verdict(report: &Report) -> String {
     match report.verdict {
+        Verdict::Complete if report.later_writes != Later::NoSign => format!("Verdict: complete up to revision {}, but later writes may be lost.", report.revision),
         Verdict::Complete => format!("Verdict: complete. This is the cluster's state at revision {}.", report.revision),
         Verdict::Partial => "Verdict: partial. Another member's data directory or an older snapshot, added as a source, may improve the result.".to_owned(),
         Verdict::Failed => "Verdict: failed. No key was found, and no file was written. Add another member's data directory or an older snapshot as a source.".to_owned(),

@@ -114,8 +114,10 @@ fn run(
     if let Some((cause, last)) = cause.zip(earlier.last) {
         let (reason, epoch) = (loss::describe(cause), draft.id.epoch);
         warnings.push(format!("this backup does not continue {last}: {reason}. It starts epoch {epoch}, and the earlier backups are kept until you delete them"));
+        let origin = earlier.previous().and_then(|it| loss::other_origin(it, &draft, cause));
         problems.extend(loss::is_loss(cause).then(|| format!(
-            "the backup is stored, but the cluster may have lost data. If it has, restore with `--id {last}` (docs/start/any-etcd.md). `backup verify --from` fails until you accept the new state"
+            "the backup is stored, but the cluster may have lost data. If it has, restore with `--id {last}` (docs/start/any-etcd.md). `backup verify --from` fails until you accept the new state{}",
+            origin.unwrap_or_default()
         )));
     }
 
@@ -228,7 +230,7 @@ fn include(
     for error in &errors {
         let advice = request.runner.read_advice(error);
         let advice = advice.as_deref().unwrap_or("Check the path and this user's access to it");
-        problems.push(format!("the backup is stored without one path of --include, so nothing was pruned: {error}. {advice}"));
+        problems.push(format!("the backup is stored without some files of --include, so nothing was pruned: {error}. {advice}"));
     }
     let (archive, description) = files.pack(keyring, errors.is_empty())?;
     job.files = Some(description);
@@ -248,8 +250,18 @@ fn setup_warnings(
     {
         warnings.push(format!("this backup is not encrypted, but {id} is. If that is a mistake, delete this backup's files and pass --key-file or --recipient"));
     }
+    let recipients = destination.store.keyring().recipients();
+    if let Some(Manifest { id, recipients: old, .. }) = earlier.previous()
+        && !(old.is_empty() || recipients.is_empty())
+        && old.iter().all(|it| !recipients.contains(it))
+    {
+        warnings.push(format!("this backup has another key than {id}. Check that you have its private key with `etcd-manager backup verify --from`"));
+    }
     let jobs = || earlier.manifests.iter().filter_map(Manifest::job);
     let previous = jobs().find(|it| it.owner == job.owner);
+    if job.files.is_none() && previous.is_some_and(|it| it.files.is_some()) {
+        warnings.push("this backup has no included files, but the previous one has. The last backup with all its files is not pruned. If that is a mistake, add --include again".to_owned());
+    }
     let lacks_files = |it: &JobRecord| it.is_kubernetes && it.files.is_none();
     if lacks_files(job) && !previous.is_some_and(lacks_files) {
         warnings.push("Kubernetes cannot return from this backup alone: it also needs its certificates and encryption configuration, or the token of k3s. Add them with --include (docs/guides/backup/recipes.md)".to_owned());

@@ -136,6 +136,14 @@ impl<'a> Destination<'a> {
     }
 
     pub(super) fn failure(&self, error: &io::Error) -> Failure {
+        if error.kind() == io::ErrorKind::StorageFull
+            && !self.store.is_local()
+            && !StoreError::caused(error)
+        {
+            return Failure::failed(format!(
+                "cannot prepare the upload: {error}. Nothing was stored or pruned. Free some space there, or move --state-dir"
+            ));
+        }
         unusable(self.store.dir(), error, self.runner)
     }
 
@@ -204,7 +212,11 @@ impl<'a> Destination<'a> {
         own.retain(|it| {
             it.whole().and_then(Manifest::job).is_none_or(|job| Some(&job.owner) == owner)
         });
-        let expired = backup::expired_before(&own, new.id, rules);
+        let mut expired = backup::expired_before(&own, new.id, rules);
+        // A run without `--include` must not delete the last copy of a CA.
+        let has_files = |it: &&Manifest| it.included().is_some_and(|it| it.is_complete);
+        let kept = own.iter().filter_map(Backup::whole).filter(has_files).map(|it| it.id).max();
+        expired.retain(|id| Some(*id) != kept);
         for manifest in own.iter().filter_map(Backup::whole).filter(|it| expired.contains(&it.id)) {
             retries.run(|| store.remove(manifest.id))?;
             if manifest.included().is_some() {
@@ -220,7 +232,7 @@ fn unusable(location: &Path, error: &io::Error, runner: Runner) -> Failure {
     let of_service = runner.write_advice(error);
     let advice = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "Free some space, for example by deleting old backups"
+            "Free some space. The destination must hold one more backup than the --keep options retain"
         }
         _ if StoreError::is_transient(error) => {
             "All retries failed. Check the store, its endpoint and the network"

@@ -13,6 +13,8 @@ pub struct RestoreFacts<'a> {
     pub version: &'a str,
     /// Each voter's name and peer URLs. Without any URL, the commands create one member.
     pub voters: &'a [(String, Vec<String>)],
+    /// The number of later revisions that clients may have seen.
+    pub lag: i64,
     pub is_kubernetes: bool,
     /// etcd's names of the active alarms, such as `NOSPACE`.
     pub alarms: &'a [String],
@@ -40,7 +42,7 @@ pub fn restore_commands(facts: RestoreFacts<'_>, file: &str, now_ms: u64) -> Vec
     let peers =
         voters.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     let peers = word(&Vec::from_iter(peers).join(","));
-    let mut lines = vec![title];
+    let (mut lines, bump) = (vec![title], REVISION_BUMP.saturating_add(facts.lag));
     if facts.is_kubernetes {
         lines.extend([
             "# Kubernetes also needs its old certificates and encryption configuration (docs/guides/backup/recipes.md). Stop every API server first.".to_owned(),
@@ -57,7 +59,7 @@ pub fn restore_commands(facts: RestoreFacts<'_>, file: &str, now_ms: u64) -> Vec
             .to_owned(),
     );
     lines.extend(voters.iter().map(|(name, urls)| format!(
-        "{command} --name={} --data-dir={} --initial-advertise-peer-urls={} --initial-cluster={peers} --initial-cluster-token=restored-{now_ms} --bump-revision={REVISION_BUMP} --mark-compacted",
+        "{command} --name={} --data-dir={} --initial-advertise-peer-urls={} --initial-cluster={peers} --initial-cluster-token=restored-{now_ms} --bump-revision={bump} --mark-compacted",
         word(name),
         word(&format!("{}.restored", name.replace('/', "_"))),
         word(&urls.join(",")),
@@ -90,7 +92,7 @@ mod tests {
             ("3.8.0-alpha.0", "etcdutl snapshot restore e.db "),
         ] {
             let alarms = &["NOSPACE".to_owned()];
-            let facts = RestoreFacts { version, voters: &[], is_kubernetes: true, alarms };
+            let facts = RestoreFacts { version, voters: &[], lag: 0, is_kubernetes: true, alarms };
             let (comments, commands): (Vec<_>, Vec<_>) =
                 restore_commands(facts, "e.db", 1).into_iter().partition(|it| it.starts_with('#'));
             assert!(commands.len() == 1 && commands[0].starts_with(start), "{commands:?}");

@@ -3,7 +3,7 @@
 use aws_lc_rs::digest;
 
 use super::{Files, pager::PAGE, run, workload::History};
-use crate::{Access, Doubt, Later, RescueError, Verdict};
+use crate::{Access, Doubt, Later, RescueError, Uncertainty, Verdict};
 
 const PURGED: usize = 120;
 
@@ -55,6 +55,47 @@ fn another_history_with_the_same_cluster_id_is_refused() {
     for other in [without_log, Files { database: Vec::new(), ..other }] {
         assert!(matches!(run(&[one.clone(), other]), Err(RescueError::Unrelated { .. })));
     }
+}
+
+#[test]
+fn a_snapshot_that_shares_no_write_with_the_log_is_never_complete() {
+    let (own, other) = (History::new(1, 130), History::new(2, 200));
+    let snapshot = |index: usize| {
+        let file = &other.databases[0].iter().find(|it| it.0 > index).unwrap().1;
+        let database = [file, digest::digest(&digest::SHA256, file).as_ref()].concat();
+        Files { database, log: None }
+    };
+    let log = Files { database: Vec::new(), log: Some(own.log(0, PURGED)) };
+    let ahead = run(&[log.clone(), snapshot(150)]);
+    assert!(matches!(ahead, Err(RescueError::Unrelated { .. })), "{:?}", ahead.map(|it| it.0));
+    let (report, state) = run(&[log, snapshot(30)]).unwrap();
+    assert!(report.uncertain.contains(&Uncertainty::Unlinked), "{report:?}");
+    let last = own.states[129].1.keys.values().max_by_key(|it| it.mod_revision).unwrap();
+    assert_eq!((report.verdict, &state.keys[&last.key].value), (Verdict::Partial, &last.value));
+}
+
+#[test]
+fn a_subtree_in_the_place_of_an_outdated_root_is_not_complete() {
+    let history = History::new(1, 200);
+    let [.., (_, old), (_, new)] = &history.databases[0][..] else { panic!("two commits") };
+    let key_root = |file: &[u8]| {
+        let at = file.chunks(PAGE).take(2).map(|it| (number(it, 64), number(it, 32))).max();
+        let root = &file[at.unwrap().1 * PAGE..];
+        let mut names =
+            (0..).map(|it| 16 + it * 16).map(|it| it + number(root, it + 4) % (1 << 32));
+        number(root, names.find(|it| root[*it..].starts_with(b"key")).unwrap() + 3)
+    };
+    // The new meta page is lost, and the old root's page holds the last child of the new root.
+    let mut database = [&old[..2 * PAGE], &new[2 * PAGE..]].concat();
+    let (target, root) = (key_root(old) * PAGE, &new[key_root(new) * PAGE..]);
+    let child = number(root, usize::from(root[10]) * 16 + 8) * PAGE;
+    database.copy_within(child + 8..child + PAGE, target + 8);
+    let (report, state) = run(&[Files { database, ..member(&history, 0) }]).unwrap();
+    assert!(report.verdict == Verdict::Partial || state == history.states[199].1, "{report:?}");
+}
+
+fn number(bytes: &[u8], at: usize) -> usize {
+    usize::try_from(u64::from_le_bytes(*bytes[at..].first_chunk().unwrap())).unwrap()
 }
 
 #[test]

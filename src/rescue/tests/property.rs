@@ -2,8 +2,13 @@
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use super::{Files, pager::PAGE, run, workload::History};
-use crate::{Access, Verdict};
+use super::{
+    Files,
+    pager::PAGE,
+    run,
+    workload::{History, State},
+};
+use crate::{Access, Uncertainty, Verdict};
 
 const ENTRIES: usize = 300;
 const TRIALS: u64 = 40;
@@ -49,7 +54,17 @@ fn check(seeds: std::ops::Range<u64>) {
                             .any(|it| it.1.keys.get(key).is_some_and(|it| it.value == value))
                     };
                     let mut firm = state.keys.values().filter(|it| !is_listed(&it.key));
-                    firm.all(|it| is_written(&it.key, &it.value))
+                    // Only a general doubt excuses an unlisted key that was deleted or changed.
+                    let is_current = |truth: &State| {
+                        firm.clone().all(|it| {
+                            truth.keys.get(&it.key).is_some_and(|kept| kept.value == it.value)
+                        })
+                    };
+                    let is_general = [Uncertainty::OldPages, Uncertainty::Replay, Uncertainty::End]
+                        .iter()
+                        .any(|it| report.uncertain.contains(it));
+                    (is_general || truths.any(is_current))
+                        && firm.all(|it| is_written(&it.key, &it.value))
                         && (report.access != Access::Intact
                             || history.states.iter().any(|it| {
                                 it.0 >= report.revision.min(history.states[ENTRIES - 1].0)

@@ -12,7 +12,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
-    ctl, flip,
+    ctl,
+    damage::BLOCK,
+    flip,
     manager::{Managed, kill_all, pids_or_null},
     oracle::{self, Kind, Version},
     phrases,
@@ -195,7 +197,9 @@ fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     strike(&managed, &["n1", "n2", "n3"])?;
     let output = managed.ended(&ANY, 5)?;
     ensure!(
-        output.contains(phrases::recovery::RESTORE_A_BACKUP) && output.contains("--from-snapshot"),
+        [phrases::recovery::RESTORE_A_BACKUP, "--from-snapshot", phrases::recovery::RESCUE]
+            .iter()
+            .all(|it| output.contains(it)),
         "{output}"
     );
     let from = |file: &str, code: i32| {
@@ -216,6 +220,37 @@ fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     ensure_safety_eq!(found["count"], 1, "writes after the backup are lost, as reported: {found}");
     let revision = found["header"]["revision"].as_i64();
     ensure_safety!(revision > Some(1_000_000_000), "no client sees it go back: {found}");
+    Ok(())
+}
+
+/// Follows docs/handbook/rescue.md on a managed cluster. Covers safety rule R7.
+#[test]
+fn soak_damaged_members_without_a_backup_are_rescued_as_advised() -> Result<()> {
+    let binary = oracle::server(Kind::Real35)?;
+    let managed = Managed::new(3, &format!("[defaults]\nbinary = \"{}\"\n", binary.display()))?;
+    managed.ended(&["apply"], 0)?;
+    put(&managed, "a")?;
+    managed.ended(&["stop"], 0)?;
+    let dirs = ["data/n1", "data/n2", "data/n3"];
+    for dir in dirs {
+        let path = flip::store(Kind::Real35, &managed.root().join(dir));
+        let mut file = fs::read(&path)?;
+        file[..2 * BLOCK].fill(0);
+        disk::replace(&disk::RealDisk, &path, &file)?;
+    }
+    managed.run(&["start", "--timeout", "5s"])?;
+    for command in [&["status"][..], &["recover", "--dry-run"]] {
+        wait::until_blocking(SOON * 4, "the rescue is advised", || {
+            let said = managed.run(command)?;
+            ensure!(format!("{said:?}").contains(phrases::recovery::RESCUE), "{said:?}");
+            anyhow::Ok(())
+        })?;
+    }
+    managed.ended(&["stop"], 0)?;
+    managed.ended(&[&["rescue", "--to", "rescued.db"][..], &dirs].concat(), 0)?;
+    managed.ended(&["restore", "--from-snapshot", "rescued.db", "--confirm", "it"], 0)?;
+    let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?;
+    ensure_safety!(found.contains("kept"), "{found}");
     Ok(())
 }
 

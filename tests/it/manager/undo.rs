@@ -127,14 +127,17 @@ async fn soak_a_namespace_returns_without_its_neighbours() -> Result<()> {
         api.put(&format!("/registry/{key}"), "x").await?;
     }
     let expected = keys(&mut api).await?;
+    api.put("/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com", "x")
+        .await?;
     let revision = api.put("/registry/secrets/shop-old/a", "x").await?;
     ctl::ok(Version::V35, &managed.endpoints(), &["del", "/registry/", "--prefix"])?;
     await_revision(&managed, revision)?;
     let undo = format!("restore --revision {revision} --keys --confirm it --namespace");
     run(&managed, &format!("{undo} sho"), 2)?;
-    let lines = json_lines(&managed, &format!("{undo} shop"), 0)?;
+    let lines = json_lines(&managed, &format!("{undo} shop --prefix /typo/"), 0)?;
     ensure!(lines.iter().filter(|it| it["action"] == "create").count() == 3, "{lines:?}");
-    ensure!(first(&lines, "plan")?["notes"].to_string().contains("/widgets.example.com"));
+    let notes = first(&lines, "plan")?["notes"].to_string();
+    ensure!(notes.contains("/widgets.example.com") && notes.contains("/typo/"), "{notes}");
     ensure_safety_eq!(keys(&mut api).await?, expected);
     Ok(())
 }

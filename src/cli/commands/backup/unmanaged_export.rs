@@ -84,7 +84,11 @@ pub(super) fn finish(
     }
     let SnapshotUse { is_kubernetes, alarms } = SnapshotUse::read(disk, out)?;
     let voters = members.map_or(&cluster.voters, |it| &it.0);
-    let facts = RestoreFacts { version: &cluster.version, voters, is_kubernetes, alarms: &alarms };
+    // After an earlier restore, other backups are far ahead of this one.
+    let highest = catalog.recorded_states().map(|it| it.revision).max().unwrap_or(0);
+    let lag = (highest - manifest.id.revision).max(0);
+    let facts =
+        RestoreFacts { version: &cluster.version, voters, lag, is_kubernetes, alarms: &alarms };
     ui.line(&restore_commands(facts, &file, base::unix_ms(environment.clock.wall())).join("\n"));
     if let Some((files, job)) = Files::of(catalog, manifest)?.zip(manifest.job()) {
         let dir = files_dir(out);
@@ -94,7 +98,7 @@ pub(super) fn finish(
         pki::gitignore::add_in_repository(&dir);
         let host = job.host.escape_debug();
         ui.error(&format!(
-            "exported the included files of host {host} to {}, files: {count}",
+            "exported the files of host {host} to {} (count: {count})",
             dir.display()
         ));
     }

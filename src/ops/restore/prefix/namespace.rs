@@ -23,6 +23,8 @@ pub(super) struct NamespaceSurvey<'a> {
     /// The value of the Namespace object.
     object: Option<Bytes>,
     related: BTreeSet<Bytes>,
+    /// All keys of the kinds that can be related.
+    candidates: BTreeSet<Bytes>,
 }
 
 impl<'a> NamespaceSurvey<'a> {
@@ -33,11 +35,19 @@ impl<'a> NamespaceSurvey<'a> {
             selection,
             object: None,
             related: BTreeSet::new(),
+            candidates: BTreeSet::new(),
         })
     }
 
     pub(super) fn observe(&mut self, pair: &KeyValue) {
-        match segments(&pair.key)[..] {
+        let segments = segments(&pair.key);
+        if let ["persistentvolumes" | "clusterrolebindings", _]
+        | [_, "customresourcedefinitions", _] = segments[..]
+        {
+            // A copy does not keep the buffer with the value alive.
+            self.candidates.insert(Bytes::copy_from_slice(&pair.key));
+        }
+        match segments[..] {
             ["namespaces", name] if name == self.name => self.object = Some(pair.value.clone()),
             ["persistentvolumes" | "clusterrolebindings", _]
                 if has_field(&pair.value, self.name) =>
@@ -63,7 +73,7 @@ impl<'a> NamespaceSurvey<'a> {
             return Err(Failure::new(
                 USAGE,
                 format!(
-                    "the selected state has no active namespace {name} under {REGISTRY}; nothing was written. Check the name, or select an earlier state from `etcd-manager backup list`"
+                    "the selected state has no active namespace {name} under {REGISTRY}; nothing was written. Check the name, or select a state before the deletion with --id or --revision. `etcd-manager backup list` shows the backups; give it the same --from, if any"
                 ),
             ));
         }
@@ -77,11 +87,21 @@ impl<'a> NamespaceSurvey<'a> {
             ));
         }
         let mut notes = vec![OUTSIDE.to_owned()];
-        for key in self.related.iter().filter(|it| !self.selection.contains(it)) {
+        for key in
+            self.related.intersection(&self.candidates).filter(|it| !self.selection.contains(it))
+        {
             if current(cluster, key).await?.is_none() {
                 let prefix = base::shell::word(&escape(key));
+                let mut others = self.candidates.range(key.clone()..).skip(1);
+                let caution = others.next().filter(|it| it.starts_with(key)).map(|other| {
+                    format!(
+                        ". That also selects other keys, such as {}, so check the plan with --keys",
+                        escape(other)
+                    )
+                });
                 notes.push(format!(
-                    "A related object is gone too. To restore it, add `--prefix {prefix}`"
+                    "A related object is gone too. To restore it, add `--prefix {prefix}`{}",
+                    caution.unwrap_or_default()
                 ));
             }
         }

@@ -42,8 +42,10 @@ pub(super) async fn preview(
     let (mut summary, mut writes) = (Summary::default(), Spool::new(scratch).map_err(failed)?);
     reporter.step("Comparing with the cluster".to_owned());
     let mut survey = NamespaceSurvey::new(selection);
+    let mut unmatched = Vec::from_iter(&selection.prefixes);
     loop {
         let select = |pair: &KeyValue| {
+            unmatched.retain(|it| !pair.key.starts_with(&it.0));
             if let Some(survey) = &mut survey {
                 survey.observe(pair);
             }
@@ -68,10 +70,13 @@ pub(super) async fn preview(
             }
         }
         if is_last {
-            let notes = match survey {
+            let mut notes = match survey {
                 Some(survey) => Box::pin(survey.conclude(reader.cluster)).await?,
                 None => Vec::new(),
             };
+            notes.extend(
+                unmatched.iter().map(|it| format!("No key has the prefix {it} in this state.")),
+            );
             return Ok((summary, writes.into_reader().map_err(failed)?, notes));
         }
         reporter.update(&|| format!("{} keys", summary.keys()));

@@ -9,6 +9,7 @@ pub(crate) const THIS_MACHINE: &str = "this machine";
 pub(crate) const NO_USABLE_DATA: &str = "no member has usable data";
 pub(crate) const WOULD_RESTORE_BACKUP: &str = concat!("would restore", " this backup");
 pub(crate) const RESTORE_A_BACKUP: &str = "- restore a backup";
+pub(crate) const RESCUE: &str = "`etcd-manager rescue ";
 pub(crate) const DATA_GONE: &str = "the data is gone";
 pub(crate) const VOTER_INTACT: &str = "  intact  ";
 pub(crate) const VOTER_UNKNOWN: &str = "  unknown  ";

@@ -52,7 +52,13 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     shell.run(0, &verify)?;
     let partial = shell.json(1, &format!("{job} --include missing"))?;
     ensure_safety!(partial["included_files"] == 1 && partial["pruned"] == json!([]), "{partial}");
-    shell.says(1, &verify, "--include").map(drop)
+    shell.says(1, &verify, "--include")?;
+    let bare = shell.json(0, &job.replace("--include token", ""))?;
+    ensure_safety!(bare["pruned"] == json!([partial["id"]]), "{bare}");
+    // A second restore passes the revisions of the first.
+    shell
+        .says(0, &format!("etcd-manager backup export 2.db {source}"), "--bump-revision=2000")
+        .map(drop)
 }
 
 #[tokio::test]
@@ -87,6 +93,10 @@ async fn soak_jobs_of_one_cluster_are_combined_and_prune_only_their_own_backups(
         )
     })?;
     shell.says(1, VERIFY, phrases::backup::MAY_HAVE_LOST_DATA)?;
+
+    shell.run(0, &format!("{FILL}; {CREATE} --to f --job old; etcdctl del /app/ --prefix"))?;
+    shell.run(0, &format!("{CREATE} --to f --job new"))?;
+    shell.says(1, "etcd-manager backup verify --from f", phrases::backup::MAY_HAVE_LOST_DATA)?;
 
     shell.run(0, &format!("{FILL}; {CREATE} --to c --job one; {old} --to d --state-dir 1"))?;
     cluster.nodes[0].kill();

@@ -103,6 +103,28 @@ async fn a_rescue_gives_the_last_acknowledged_state_and_changes_no_source() -> R
 }
 
 #[tokio::test]
+async fn soak_a_write_without_a_quorum_is_doubtful() -> Result<()> {
+    let mut cluster = Cluster::start(Kind::Real35, 3, &["--election-timeout=10000"]).await?;
+    let mut shell = Shell::new(&cluster)?;
+    shell.run(0, "etcdctl put /kept x")?;
+    let mut leader = 0;
+    for (number, node) in cluster.nodes.iter().enumerate() {
+        let status = format!("etcdctl endpoint status --endpoints {}", node.url());
+        if shell.run(0, &format!("unset ETCDCTL_ENDPOINTS; {status}"))?.contains(", true, ") {
+            leader = number;
+        }
+    }
+    cluster.nodes.swap(0, leader);
+    cluster.nodes[1..].iter_mut().for_each(|it| it.kill());
+    shell.variables.insert("ETCDCTL_ENDPOINTS", cluster.nodes[0].url());
+    shell.variables.insert("DATA", cluster.nodes[0].data_dir().display().to_string());
+    shell.run(1, "etcdctl del /kept --command-timeout 1s")?;
+    cluster.nodes[0].kill();
+    shell.run(11, &format!("{RESCUE} --to r.db"))?;
+    shell.run(0, "grep -x inferred./kept r.db.doubtful.txt").map(drop)
+}
+
+#[tokio::test]
 async fn soak_every_server_can_be_rescued() -> Result<()> {
     for kind in [Kind::Real33, Kind::Real34, Kind::Real36, Kind::Real37, Kind::Ours] {
         Box::pin(rescues(kind)).await.with_context(|| format!("{kind:?}"))?;
