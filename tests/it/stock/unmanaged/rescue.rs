@@ -115,7 +115,9 @@ async fn soak_a_write_without_a_quorum_is_doubtful() -> Result<()> {
         }
     }
     cluster.nodes.swap(0, leader);
-    cluster.nodes[1..].iter_mut().for_each(|it| it.kill());
+    for node in &mut cluster.nodes[1..] {
+        node.kill();
+    }
     shell.variables.insert("ETCDCTL_ENDPOINTS", cluster.nodes[0].url());
     shell.variables.insert("DATA", cluster.nodes[0].data_dir().display().to_string());
     shell.run(1, "etcdctl del /kept --command-timeout 1s")?;
