@@ -11,6 +11,7 @@ mod conflicts;
 mod copy;
 mod delegate;
 mod deltas;
+mod destination;
 mod dirs;
 pub(crate) mod error;
 mod inspect;

@@ -77,14 +77,15 @@ impl Missing {
     /// The step that completes the backups. `None` for a file that they never hold.
     pub fn remedy(&self) -> Option<String> {
         match self {
-            Self::Ca | Self::CurrentCa => {
-                Some("Run `etcd-manager apply` on the workstation that has the CA".to_owned())
-            }
+            Self::Ca | Self::CurrentCa => Some(
+                "Run `etcd-manager apply` on a workstation, in a clone with `--offline-key FILE`"
+                    .to_owned(),
+            ),
             Self::Renewal => {
                 Some("Turn on renewal (docs/guides/change/certificates.md)".to_owned())
             }
             Self::Secret(path) => Some(format!(
-                "Copy it from a host to pki/host-files{} on the machine that has the CA, and run `etcd-manager apply`",
+                "Copy it from a host to pki/host-files{} on a workstation, and run `etcd-manager apply`, in a clone with `--offline-key FILE`",
                 path.display()
             )),
             Self::NodeFile(_) | Self::Hook(_) => None,

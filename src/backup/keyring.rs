@@ -143,8 +143,21 @@ impl Keyring {
     /// Loads a key file for decryption. A load error is reported only when a key is needed.
     #[must_use]
     pub fn for_reading(disk: &dyn Disk, file: &Path) -> Self {
-        Self::find(disk, file)
-            .unwrap_or_else(|error| Self { fault: Some(error.to_string()), ..Self::default() })
+        Self::find(disk, file).unwrap_or_else(|error| Self::lacking(error.to_string()))
+    }
+
+    /// An empty keyring, which reports `fault` when a key is needed.
+    #[must_use]
+    pub fn lacking(fault: String) -> Self {
+        Self { fault: Some(fault), ..Self::default() }
+    }
+
+    /// Also decrypts with the keys of `other`, and reports its fault instead.
+    #[must_use]
+    pub fn and(mut self, other: Self) -> Self {
+        self.identities.extend(other.identities);
+        self.own.extend(other.own);
+        Self { fault: other.fault, ..self }
     }
 
     /// A keyring that encrypts to these public keys, and decrypts nothing.

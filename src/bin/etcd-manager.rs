@@ -26,6 +26,7 @@ fn main() -> ExitCode {
         clock: Arc::new(SystemClock),
         variables: std::env::vars_os().collect::<bucket::Variables>(),
         manual: manual(),
+        offline_key: None,
     };
     ExitCode::from(cli::run(&std::env::args_os().collect::<Vec<_>>(), &environment))
 }

@@ -30,6 +30,7 @@ mod logs;
 mod member;
 mod migrate;
 mod migrate_v2;
+mod offboard;
 mod pause;
 pub(crate) mod pki;
 mod plan;
@@ -52,10 +53,11 @@ mod uninstall;
 mod user;
 mod version;
 
-use clap::Subcommand;
+use clap::{FromArgMatches, Subcommand};
+use futures::future::LocalBoxFuture;
 use ops::{
     environment::Environment,
-    outcome::{Failure, Outcome},
+    outcome::{Failure, Outcome, USAGE},
 };
 
 use crate::ui::Ui;
@@ -80,8 +82,7 @@ pub(crate) enum Command {
     Join(join::Join),
     /// Print a new join token for a host
     ///
-    /// Run this on the machine that has the CA. The token is for one host, expires, and is useless
-    /// once that host is enrolled.
+    /// The token is for one host, expires, and is useless once that host is enrolled.
     Token(token::NewToken),
     /// Create or update the cluster to match the spec
     ///
@@ -198,6 +199,13 @@ pub(crate) enum Command {
     ///
     /// A change edits the spec file and applies it. See docs/handbook/applications.md.
     User(user::Users),
+    /// Remove a colleague, and replace every secret that they could have known
+    ///
+    /// Revokes their certificates and removes their etcd user. Then replaces the offline key, the
+    /// hosts' backup key, the store's credentials, the CA and the applications' credentials, and
+    /// runs a drill. Exits with status 6 where you must act, and prints how to continue. See
+    /// docs/handbook/colleagues.md.
+    Offboard(offboard::Offboard),
     /// Move the cluster to new addresses after its hosts have lost the old ones
     ///
     /// Write the new addresses into the spec first. Reaches every host over SSH, issues certificates
@@ -312,6 +320,7 @@ pub(crate) async fn dispatch(
         Command::Ctl(it) => ctl::run(&it, environment, ui).await,
         Command::Member(it) => Box::pin(member::run(it, environment, ui)).await,
         Command::User(it) => Box::pin(user::run(&it, environment, ui)).await,
+        Command::Offboard(it) => Box::pin(offboard::run(&it, run_step, environment, ui)).await,
         Command::Readdress(it) => Box::pin(readdress::run(&it, environment, ui)).await,
         Command::Destroy(it) => destroy::run(&it, environment, ui).await,
         Command::Eject(it) => Box::pin(eject::run(&it, environment, ui)).await,
@@ -328,4 +337,19 @@ pub(crate) async fn dispatch(
         Command::Pki(it) => pki::run(&it, environment, ui).await,
         Command::Version(it) => version::run(&it, ui).await,
     }
+}
+
+/// Runs a command line, without the program's name, as a step of another command.
+fn run_step<'a>(
+    words: Vec<String>,
+    environment: &'a Environment,
+    ui: &'a mut Ui,
+) -> LocalBoxFuture<'a, Result<Outcome, Failure>> {
+    Box::pin(async move {
+        let program = Command::augment_subcommands(clap::Command::new("etcd-manager"));
+        let matches = program.no_binary_name(true).try_get_matches_from(words);
+        let command = matches.and_then(|it| Command::from_arg_matches(&it));
+        let command = command.map_err(|error| Failure::new(USAGE, error.to_string()))?;
+        Box::pin(dispatch(command, environment, ui)).await
+    })
 }

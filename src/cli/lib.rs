@@ -15,6 +15,7 @@ mod arguments;
 mod certificates;
 mod commands;
 mod edit_spec;
+mod generation;
 mod local_audit;
 mod options;
 mod overview;

@@ -3,10 +3,11 @@
 use clap::ArgMatches;
 
 /// Each command's name in the log, and the arguments that are recorded. None of them is secret.
-const COMMANDS: [(&str, &[&str]); 10] = [
+const COMMANDS: [(&str, &[&str]); 11] = [
     ("token", &["host"]),
     ("join", &[]),
     ("readdress", &[]),
+    ("offboard", &["name", "done"]),
     ("uninstall", &["hosts"]),
     ("user-add", &["name"]),
     ("pki-init", &["name"]),

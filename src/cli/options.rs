@@ -197,8 +197,9 @@ pub(crate) struct BackupSourceArgs {
     /// the environment]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// File with the age private keys of encrypted backups [default: from the spec]
-    #[arg(long, value_name = "FILE")]
+    /// File with the age private keys of encrypted backups [default: from the spec, and
+    /// `ETCD_MANAGER_OFFLINE_KEY` or the context's key]
+    #[arg(long, visible_alias = "offline-key", value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
     agent_options: AgentArgs,
@@ -306,4 +307,15 @@ pub(crate) fn split_names(values: &[String], file: &mut PathBuf) -> Vec<String> 
         }
     }
     names
+}
+
+/// Validates a cluster's name from the command line.
+pub(crate) fn cluster_name(name: &str) -> Result<String, String> {
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_legal) {
+        return Ok(name.to_owned());
+    }
+    Err(format!(
+        "invalid cluster name {name:?}: use letters, digits, `.`, `_` and `-`, and start with a letter or digit"
+    ))
 }

@@ -54,6 +54,8 @@ pub(crate) struct Ui {
     secrets: spec::redaction::ChangeFilter,
     /// The cluster whose SSH user the agents' advice should name; empty if it is unknown.
     pub(crate) cluster: String,
+    /// Whether the command runs as a step of another one, which then gives the advice.
+    pub(crate) is_step: bool,
     /// If set, collects the lines that report a request's failure instead of printing them.
     withheld: Option<Vec<Progress>>,
     manual: Manual,
@@ -84,6 +86,7 @@ impl Ui {
             edited_spec: None,
             secrets: spec::redaction::ChangeFilter::default(),
             cluster: String::new(),
+            is_step: false,
             withheld: None,
             manual,
             cited_page: None,

@@ -2,6 +2,7 @@
 //! `[backup]`, the offline key and the hosts' secrets. It contacts no host. Existing
 //! keys are reused, so that a repeated command produces the same spec.
 
+pub mod new_keys;
 #[cfg(test)]
 mod tests;
 
@@ -222,9 +223,7 @@ impl BackupSetup {
         }
         ca_archive::check_recipients(&recipients, &hosts)?;
         if backup.is_none_or(|it| it.key_file.is_none()) {
-            let letters = recipients[0].chars().rev().filter(char::is_ascii_alphanumeric);
-            let letters: String = letters.take(KEY_NAME_LETTERS).collect();
-            let path = path_on_hosts(spec, &format!("backup-{letters}.key"));
+            let path = hosts_key_path(spec, &recipients[0]);
             keys.push(("key-file", path.to_string_lossy().as_ref().into()));
             let (local, description) = (local(&path), "the hosts' backup key");
             let (content, public) =
@@ -347,7 +346,7 @@ impl BackupSetup {
              - {key}. It decrypts the backups and any CA stored with them, so never put it on a host\n  \
              - the location {from}{access}\n\n\
              {condition}Once a backup exists, check your copies on any machine:\n\n    \
-             {profile}{program} backup verify --from {from} --key-file {key_file}{option}"
+             {profile}{program} backup verify --from {from} --offline-key {key_file}{option}"
         )
     }
 }
@@ -398,6 +397,15 @@ fn check_kinds(recipients: &[String], hosts: &[String]) -> Result<(), SetupError
     let has =
         |kind: bool| recipients.iter().chain(hosts).any(|it| backup::is_post_quantum(it) == kind);
     if has(true) && has(false) { Err(SetupError::MixedKeys) } else { Ok(()) }
+}
+
+/// The part of a key file's name that comes from the offline public key.
+fn letters(recipient: &str) -> String {
+    recipient.chars().rev().filter(char::is_ascii_alphanumeric).take(KEY_NAME_LETTERS).collect()
+}
+
+fn hosts_key_path(spec: &ClusterSpec, recipient: &str) -> PathBuf {
+    path_on_hosts(spec, &format!("backup-{}.key", letters(recipient)))
 }
 
 fn path_on_hosts(spec: &ClusterSpec, name: &str) -> PathBuf {

@@ -3,6 +3,7 @@
 //! users and applications are not part of it.
 
 pub mod issuers;
+mod last_copy;
 mod memory;
 pub mod send;
 #[cfg(test)]
@@ -59,7 +60,7 @@ pub enum ArchiveError {
     File(#[from] FileError),
     #[error("{} is not UTF-8 text. Replace or remove it", .0.display())]
     NotText(PathBuf),
-    #[error("{} has no CA with its key. Use the machine that has the cluster's CA", .0.display())]
+    #[error("{} has no CA with its key. Pass --offline-key FILE", .0.display())]
     NoAuthority(PathBuf),
     #[error("[backup] has no `recipients`. Add the public key of an offline key")]
     NoRecipients,
@@ -72,7 +73,7 @@ pub enum ArchiveError {
     #[error("cannot encrypt the CA: {0}")]
     Encrypt(io::Error),
     #[error(
-        "cannot decrypt the stored CA: {0}. Pass the offline key; the hosts' key cannot decrypt the CA"
+        "cannot decrypt the stored CA: {0}. Pass the offline key, or its successor if `offboard` has replaced it. The hosts' key cannot decrypt the CA"
     )]
     WrongKey(String),
     #[error("the stored CA is damaged. Use another copy of the backups")]

@@ -16,6 +16,7 @@ pub mod old_agent;
 pub(crate) mod openssh;
 pub mod options;
 mod probe;
+pub mod saved_key;
 pub mod ssh_user;
 mod start;
 mod this_host;

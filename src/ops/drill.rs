@@ -169,7 +169,10 @@ fn run(
     // Only agents write a kit.
     if manifests.next().is_some_and(|it| it.unmanaged.is_none()) {
         if key_file.is_none() {
-            return Err(Failure::new(USAGE, "the drill of a managed cluster needs --key-file"));
+            return Err(Failure::new(
+                USAGE,
+                "the drill of a managed cluster needs its offline key; pass --offline-key FILE",
+            ));
         }
         match source.kit() {
             Ok((kit, unreadable)) => {
@@ -242,7 +245,7 @@ fn check_kit(kit: &RebuildKit, keyring: &Keyring, report: &mut DrillReport) -> K
     let missing = missing.unwrap_or_default();
     for item in &missing {
         match item {
-            Missing::Ca => problems.push("the rebuild kit has no CA. Run `etcd-manager backup setup URL` on the machine that has the CA".to_owned()),
+            Missing::Ca => problems.push("the rebuild kit has no CA. Run `etcd-manager backup setup URL` in the directory that has the CA".to_owned()),
             // The secrets of an archive that cannot be decrypted are unknown.
             Missing::Secret(_) if archive.is_none() => {}
             _ => problems.extend(item.remedy().map(|remedy| format!("{item}. {remedy}"))),

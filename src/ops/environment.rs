@@ -21,6 +21,8 @@ pub struct Environment {
     /// The environment variables that configure object stores.
     pub variables: bucket::Variables,
     pub manual: Manual,
+    /// The offline key of `--offline-key`, its variable or the context.
+    pub offline_key: Option<PathBuf>,
     /// The progress of the command's current pass over backup data.
     pub meter: Meter,
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod binaries;
 pub(crate) mod hosts;
+mod in_place;
 pub mod source;
 pub(crate) mod survivors;
 pub mod workstation;

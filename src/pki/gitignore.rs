@@ -12,7 +12,7 @@ const FILE: &str = ".gitignore";
 const HEADING: &str = "# Private files of etcd-manager";
 /// Not `*`, because `--dir` may name a directory that also holds the spec.
 const PKI_ENTRIES: &str = ".lock archive ca ca.new enrolment host-files hosts issuers \
-    next origin.json people rebuild.json stored.json tokens";
+    next offboarding.json origin.json people rebuild.json stored-ca.json stored.json tokens";
 
 /// Ignores the content of a PKI directory.
 pub fn add_pki(dir: &Path) {

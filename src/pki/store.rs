@@ -24,7 +24,7 @@ const LOCK: &str = ".lock";
 pub const STORED_FILE: &str = "stored.json";
 /// The next step on a machine that lacks the CA's key.
 pub const GET_CA: &str =
-    "Pass --offline-key FILE, or run this command on the machine that has the CA";
+    "Pass --offline-key FILE. If the cluster has none, use the directory in which it was created";
 /// The current CA. Its key leaves the signing machine only encrypted.
 pub const AUTHORITY: &str = "ca";
 /// The new CA during the `trust` phase of a rotation.
@@ -301,8 +301,8 @@ pub enum PkiError {
 impl PkiError {
     pub fn no_authority(dir: &Path) -> Self {
         Self::Refused(format!(
-            "{} contains no CA. If the cluster has one, pass its directory with --dir, on the \
-             machine that has it, or pass --offline-key FILE. Only for a new cluster, create one with `etcd-manager pki init`",
+            "{} contains no CA. If the cluster has one, pass --offline-key FILE, or the CA's \
+             directory with --dir. Only for a new cluster, create one with `etcd-manager pki init`",
             dir.display()
         ))
     }

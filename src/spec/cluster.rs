@@ -64,7 +64,7 @@ pub struct ClusterSpec {
 impl ClusterSpec {
     /// The nodes' binaries, other than the bundled `etcd-node`.
     #[must_use]
-    pub fn stock_binaries(&self) -> std::collections::BTreeSet<&std::path::Path> {
+    pub fn stock_binaries(&self) -> BTreeSet<&Path> {
         let paths = self.nodes.iter().filter_map(|node| match &node.binary {
             Binary::InTree => None,
             Binary::Path(path) => Some(path.as_path()),

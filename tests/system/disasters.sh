@@ -3,9 +3,9 @@
 #
 # Usage, as root: disasters.sh SCENARIO PROGRAMS ETCD [WEED]
 #
-# SCENARIO is smoke, guide, stock, joined, variations, refusals or staging.
+# SCENARIO is smoke, guide, stock, joined, variations, refusals, staging, second_operator or second_operator_adopted.
 # PROGRAMS is the directory of our three programs, and ETCD that of a
-# stock etcd and etcdctl. WEED is the SeaweedFS binary, which `guide`, `joined` and `staging` need.
+# stock etcd and etcdctl. WEED is the SeaweedFS binary, which the scenarios with a bucket need.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") weed=${4:-}
 handbook=$(dirname "$0")/../../docs/handbook
@@ -27,6 +27,7 @@ start_s3() {
     cat >"$dir/users" <<END
 {"identities": [
   {"name": "store", "credentials": [{"accessKey": "store", "secretKey": "open-sesame"}], "actions": ["Read", "List", "Write"]},
+  {"name": "new-store", "credentials": [{"accessKey": "new-store", "secretKey": "open-barley"}], "actions": ["Read", "List", "Write"]},
   {"name": "reader", "credentials": [{"accessKey": "reader", "secretKey": "open-sesame"}], "actions": ["Read", "List"]}
 ]}
 END
@@ -34,14 +35,20 @@ END
         printf 'AWS_%s\n' ENDPOINT_URL=http://10.0.0.100:8333 REGION=us-east-1 ACCESS_KEY_ID=$user SECRET_ACCESS_KEY=open-sesame |
             install -m 600 /dev/stdin "$safe/$user.env"
     done
+    sed 's/=store/=new-store/; s/sesame/barley/' "$safe/store.env" | install -m 600 /dev/stdin "$safe/new-store.env"
+    run_s3
+    eventually "the bucket is created" create_bucket
+}
+run_s3() {
+    local dir=$work/s3
+    rm -f "$dir"/*.sock
     # SeaweedFS names sockets in /tmp after its ports, so concurrent tests need their own /tmp.
     env -C "${weed%/*}" unshare -m sh -c 'mount -t tmpfs tmpfs /tmp && exec "$@"' sh \
         "${outside[@]}" ./weed -logtostderr server -s3 -dir="$dir" -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3.ip.bind=10.0.0.100 \
         -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=100 -volume.minFreeSpace=0 \
         -s3.config="$dir/users" -s3.port.iceberg=0 -s3.localSocket="$dir/s3.sock" -filer.localSocket="$dir/filer.sock" >"$dir/log" 2>&1 &
-    background+=" $!"
+    s3=$! background+=" $!"
     eventually "the S3 server listens" test -S "$dir/s3.sock"
-    eventually "the bucket is created" create_bucket
 }
 
 # Copies a terminal's output to $work/output, and prints the answer to each question in it.
@@ -107,7 +114,7 @@ serves() {
         client app "$at" get /other 2>&1 | grep -q 'permission denied' || failed "host $at has no access control"
         ! patience=2s reads reports "$at" 2>/dev/null || failed "host $at admits a revoked certificate"
     done
-    reads web "$1" --user "web:$(cat "$work/people/web/password")" || failed "the application's password is lost"
+    reads web "$1" --user "${web:-web}:$(cat "$work/people/web/password")" || failed "the application's password is lost"
 }
 # Polls a host during a rebuild, and records every answer that an empty or unprotected cluster would give.
 start_probe() {
@@ -154,7 +161,7 @@ lose_data() {
 hosts_lack_secrets() {
     local at
     for at in "$@"; do
-        ! grep -rlF -D skip -e "$(grep ^AGE-SECRET "$safe/offline.key")" -e "$(sed -n 3p "$home/pki/ca/ca-key.pem")" "$work/$at/up"/{etc,var} "$work/nas" ||
+        ! grep -rlF -D skip -e "$(grep ^AGE-SECRET "$safe/offline.key" | tail -n 1)" -e "$(sed -n 3p "$home/pki/ca/ca-key.pem")" "$work/$at/up"/{etc,var} "$work/nas" ||
             failed "host $at can read the offline key or the CA's key"
     done
 }
@@ -169,16 +176,68 @@ single_host() {
     back_up
 }
 
+# Replaces the workstation with that of the operator ann, who has a clone, a context and the offline key.
+become_colleague() {
+    expect 0 pki issue ann --for operator
+    ! grep -q '^enabled = true' "$home/cluster.toml" || expect 0 user add ann --role root
+    mkdir "$work/clone"; cp -r "$home"/{cluster.toml,.gitignore} "$home/pki/people/ann" "$work/clone"
+    [ ! -e "$home/binaries.sum" ] || cp "$home/binaries.sum" "$work/clone"
+    replace_workstation; cp -a "$work/clone/." "$home"
+    expect 0 context add --agent 10.0.0.1 --cert ann/client.pem --key ann/client-key.pem --cacert ann/ca.pem
+}
+# advised STATUS: runs the command with which the last output ends. FILE stands for the new store credentials.
+advised() {
+    local words; read -ra words < <(grep '^  etcd-manager ' "$work/output" | tail -n 1)
+    words=("${words[@]:1}")
+    expect "$1" "${words[@]/#FILE/new-store.env}"
+}
+# Runs `offboard admin` until it waits for the clients.
+start_offboarding() {
+    expect 5 offboard ann --offline-key offline.key
+    expect 6 offboard admin --offline-key offline.key
+    ! compgen -G "$home/offline-*.key" || failed "a key was created before the access had ended"
+    advised 6
+    new_key=$(cd "$home" && echo offline-*.key)
+    advised 6; mentions '--done clients'
+    cp "$work/output" "$work/stop"
+    expect 0 status --output json; mentions offboarding-unfinished
+    cp "$work/stop" "$work/output"
+}
+# The applications get their new files, and their old ones are kept as `old-NAME`.
+hand_out() {
+    local name
+    for name in app web; do mv "$work/people/$name" "$work/people/old-$name"; done
+    cp -r "$home/pki/people/app" "$work/people"; cp -r "$home/pki/people/web.gen2" "$work/people/web"
+    cp "$home/pki/people/app/ca.pem" "$work/people/reports"
+    web=web.gen2
+}
+# old_secrets_fail HOST DRILL-OPTION...
+old_secrets_fail() {
+    expect 0 status --output json; ! grep -e offboarding-unfinished -e certificates-outdated "$work/output" || failed "the offboarding is unfinished"
+    [ -z "$(find "$home" -name 'ca-key*')" ] || failed "a CA's key is on the colleague's disk"
+    ! on 9 etcd-manager backup verify "${@:2}" --key-file offline.key || failed "the old offline key decrypts the new backups"
+    [ -e "$work/people/old-app" ] || return 0
+    cp "$home/ann/ca.pem" "$work/people/old-app"
+    ! patience=3s reads old-app "$1" 2>/dev/null || failed "an application's old certificate works"
+    ! reads web "$1" --user "web:$(cat "$work/people/old-web/password")" 2>/dev/null || failed "an application's old password works"
+}
+
 smoke() {
     start 1
     single_host
+    become_colleague
+    start_offboarding; hand_out; advised 0
+    old_secrets_fail 1 --from /mnt/nas/etcd
     wipe 1; start 1
-    expect 5 apply --ssh root; mentions EMPTY; untouched 1
-    replace_workstation
-    expect 0 backup verify "${from_nas[@]}"
-    expect 0 init prod 10.0.0.1 "${from_nas[@]}"
-    expect 0 restore --ssh root --key-file offline.key --confirm-lost
+    expect 5 apply --ssh root --offline-key "$new_key"; mentions EMPTY; untouched 1
+    expect 0 init prod 10.0.0.1 --from /mnt/nas/etcd --offline-key "$new_key"
+    expect 0 restore --ssh root --offline-key "$new_key" --confirm-lost
     serves 1
+    expect 0 ctl get /app/greeting; mentions "$greeting"
+    [ ! -e "$home/pki/ca/ca-key.pem" ] && [ ! -e "$home/pki/people/admin" ] || failed "the rebuild did not use ann's name and memory"
+    # An empty directory gets the CA's key.
+    cp "$home/$new_key" "$safe/offline.key"; replace_workstation
+    expect 0 init prod "${from_nas[@]}"
     hosts_lack_secrets 1
 }
 
@@ -522,6 +581,95 @@ staging() {
     on 1 etcd-manager status --output json >"$work/output"; mentions '"prod"'
     ! grep cluster-replaced "$work/output" || failed "production counts as replaced"
     [ "$(pids 1)" = "$before" ] || failed "production was disturbed"
+}
+
+# Makes the store reject the credentials in store.env.
+disable_old_credentials() {
+    sed -i '/"name": "store"/d' "$work/s3/users"
+    # SeaweedFS reads its users only at startup.
+    kill -9 "$s3"; wait "$s3" 2>/dev/null; background=${background/ $s3/}; run_s3
+    eventually "the store serves again" on 9 etcd-manager backup verify --from s3://acme/etcd --credentials-file new-store.env --offline-key "$new_key"
+}
+
+# A colleague does every task of the handbook from her clone. `check HOST...` tests the data and the access to it.
+on_call() {
+    local key=(--offline-key offline.key) next version from=(--from s3://acme/etcd --credentials-file new-store.env)
+    become_colleague
+
+    next=$(echo "$etcd"/../3.6.*/etcd); version=$("$next" --version | awk 'NR == 1 {print $3}')
+    tar -C "${next%/*}" -chzf "$home/etcd.tar.gz" --transform "s|^|etcd-v$version-linux-amd64/|" etcd
+    sed -i -e "s|^binary = .*|binary = \"/opt/etcd/$version/bin/etcd\"|" -e 's|^etcd-version = .*|etcd-version = "3.6"|' "$home/cluster.toml"
+    expect 0 plan; mentions "$version"
+    expect 0 apply --ssh root --copy etcd.tar.gz
+    rm "$home/etcd.tar.gz"
+
+    wipe 3; start 4
+    expect 0 member move "$third" --host 10.0.0.4 --ssh root "${key[@]}" --yes
+    check 1 2 4
+
+    expect 0 ctl get /app/greeting -w fields; revision=$(awk '/"Revision"/ {print $3}' "$work/output")
+    expect 0 ctl del /app/greeting; await_deltas recorded_ms
+    expect 0 backup diff "${key[@]}"
+    expect 0 restore --prefix /app/ --revision "$revision" "${key[@]}" --yes
+    check 1 2 4
+
+    start_offboarding
+    [ ! -e "$work/people/app" ] || { serves 1 2 4; hand_out; serves 1 2 4; }
+    advised 6; mentions s3://acme/etcd; cp "$work/output" "$work/stop"
+    disable_old_credentials; cp "$work/stop" "$work/output"
+    advised 0
+    old_secrets_fail 1 "${from[@]}"
+    check 1 2 4
+    expect 0 restore --prefix /app/ --revision "$revision" --offline-key "$new_key" --dry-run
+
+    wipe 1 2 4; start 5 6 7
+    expect 0 init prod 10.0.0.5 10.0.0.6 10.0.0.7 "${from[@]}" --offline-key "$new_key"
+    expect 0 restore --ssh root --offline-key "$new_key" --confirm-lost
+    check 5 6 7
+    back_up
+    expect 0 backup verify "${from[@]}" --offline-key "$new_key"
+    [ -z "$(find "$home" -name 'ca-key*')" ] || failed "a CA's key is on the colleague's disk"
+}
+
+second_operator() {
+    start_s3; start 1 2 3
+    cp -p "$safe/store.env" "$etcd/etcd" "$home"
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3 --auth --etcd etcd --backup-to s3://acme/etcd --credentials-file store.env
+    cp "$home/offline.key" "$safe"
+    expect 0 apply --ssh root
+    add_applications
+    expect 0 pki revoke reports
+    back_up
+    check() { serves "$@"; }
+    third=n3 on_call
+}
+
+second_operator_adopted() {
+    local at
+    start_s3; start 1 2 3
+    for at in 1 2 3; do
+        cp "$etcd/etcd" "$work/$at/root/usr/local/bin"
+        cat >"$work/$at/root/etc/systemd/system/etcd.service" <<END
+[Service]
+ExecStart=/usr/local/bin/etcd --name m$at --data-dir /var/lib/etcd \\
+    --listen-client-urls http://10.0.0.$at:2379 --advertise-client-urls http://10.0.0.$at:2379 \\
+    --listen-peer-urls http://10.0.0.$at:2380 --initial-advertise-peer-urls http://10.0.0.$at:2380 \\
+    --initial-cluster m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
+[Install]
+WantedBy=multi-user.target
+END
+        on $at systemctl enable -q --now etcd
+    done
+    eventually "etcd serves" on 9 etcdctl --endpoints 10.0.0.1:2379 put /app/greeting hello
+    cp -p "$safe/store.env" "$home"
+    expect 0 adopt --endpoints http://10.0.0.1:2379 --ssh root --name prod
+    expect 0 backup setup s3://acme/etcd --credentials-file store.env --ssh root
+    cp "$home/offline.key" "$safe"
+    check() {
+        eventually "the cluster is healthy" healthy $#
+        on 9 etcdctl --endpoints "10.0.0.$3:2379" get /app/greeting | grep -q hello || failed "the data is lost"
+    }
+    third=m3 on_call
 }
 
 $scenario

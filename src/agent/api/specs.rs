@@ -54,8 +54,7 @@ pub(super) async fn plan(
         (_, text) => Status::failed_precondition(text),
     })?;
     check_not_ejected(&state, &loaded.spec)?;
-    let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
-    let mut backup_notes = backups?;
+    let mut backup_notes = backups::check(cluster, &loaded.spec, asks_programs).await?;
     if asks_programs {
         backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
     }

@@ -18,7 +18,7 @@ use spec::{BackupSpec, Binary, ClusterSpec};
 use supervise::process::FileStamp;
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, dirs, error::BackupError, kit::Destination, remote};
+use super::{POLL_INTERVAL, destination::Destination, dirs, error::BackupError, remote};
 use crate::cluster::AgentContext;
 
 const RECHECK: Duration = Duration::from_secs(60);

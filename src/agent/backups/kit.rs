@@ -18,12 +18,13 @@ use host::KitReport;
 use host::problem::ProblemCode;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use spec::{BackupSpec, ClusterSpec, StoreUrl};
+use spec::{BackupSpec, ClusterSpec};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    POLL_INTERVAL, binaries, dirs, error::BackupError, remote, upload::recheck::find_loss,
+    POLL_INTERVAL, binaries, destination::Destination, dirs, error::BackupError, remote,
+    upload::recheck::find_loss,
 };
 use crate::{
     admission::Operation,
@@ -46,26 +47,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const WRITE_MAX: Duration = Duration::from_secs(2 * 60);
 /// A follower agent leaves an object store to the leader agent for this long.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Destination {
-    Directory(PathBuf),
-    Store(StoreUrl),
-}
-
-impl Destination {
-    pub(super) fn all(desired: &BackupSpec) -> Vec<Self> {
-        let stores = desired.stores.iter().cloned().map(Self::Store);
-        desired.to.iter().cloned().map(Self::Directory).chain(stores).collect()
-    }
-
-    pub(super) fn name(&self) -> String {
-        match self {
-            Self::Directory(path) => path.display().to_string(),
-            Self::Store(url) => url.to_string(),
-        }
-    }
-}
 
 /// Keeps one task running for each destination, so that a slow one does not delay the others.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use host::problem::{Problem, ProblemCode, Subject};
 use spec::BackupSpec;
 use tokio::time::{Duration, Instant, timeout};
 
-use super::{dirs, error::BackupError, kit::Destination, remote};
+use super::{destination::Destination, dirs, error::BackupError, remote};
 use crate::{
     admission::Operation,
     background::{Periodic, Round},

@@ -101,7 +101,7 @@ fn check(cluster: &AgentContext) -> Vec<String> {
         if !has_issuer && lifetime.is_some() {
             warnings.push(format!(
                 "certificates are not renewed: {} has no issuer. Run `etcd-manager pki rotate` \
-                 on the machine that has the CA",
+                 on a workstation",
                 dir.display()
             ));
         }
@@ -126,7 +126,8 @@ fn lacks_names(spec: &ClusterSpec, dir: &Path, is_enrolled: bool) -> Option<Prob
     let host = dir.file_name()?.to_str()?;
     let missing = spec::tls::missing_names(spec, host, &served.names());
     let remedy = if is_enrolled {
-        "run `etcd-manager apply` on the machine that has the CA, or with --offline-key".to_owned()
+        "run `etcd-manager apply` on a workstation, with --offline-key unless it has the CA"
+            .to_owned()
     } else {
         format!("reissue it with `etcd-manager pki issue {host} --renew --file SPEC`")
     };

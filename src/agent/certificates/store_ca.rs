@@ -37,9 +37,7 @@ enum Refusal {
         "the hosts' key file has the private key of recipient {0}, so the hosts could read the CA's key. Replace that recipient with an offline key from `etcd-manager backup keygen`"
     )]
     ReadableByHosts(String),
-    #[error(
-        "the cluster does not trust the CA {0}; run the command on the workstation that has the current CA"
-    )]
+    #[error("the cluster does not trust the CA {0}; pass --offline-key to use the current one")]
     Untrusted(String),
     #[error("another workstation has just stored the CA")]
     Overtaken,

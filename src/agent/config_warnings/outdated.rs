@@ -16,7 +16,7 @@ const OUTDATED_ISSUER: &str =
     "clients that use BoringSSL, such as Python's gRPC, reject the hosts' certificates";
 const OLD_CA: &str =
     "a CA rotation is unfinished, so hosts still trust the old CA and its certificates";
-const UPGRADE: &str = "Run `etcd-manager pki upgrade` on the machine that has the CA";
+const UPGRADE: &str = "Run `etcd-manager pki upgrade` on a workstation";
 
 /// Warns if users and applications can use a peer port, also while a node still runs without the
 /// restriction that the spec has.
@@ -56,9 +56,9 @@ fn awaits_restriction(node: &NodeSpec, observation: &Observation) -> bool {
 /// Warns of an unfinished CA rotation, or else of an issuer of this agent whose chain some clients
 /// reject.
 pub(crate) fn issuer_warning(cluster: &AgentContext, spec: &ClusterSpec) -> Option<String> {
-    if spec.pki.is_some() && has_old_ca(&certificate_dirs::bundle(cluster, spec)) {
-        let advice = if can_upgrade(cluster, spec) {
-            "Run `etcd-manager pki rotate` on the machine that has the CA, and follow its instructions"
+    if has_old_ca(&certificate_dirs::bundle(cluster, spec)) {
+        let advice = if can_upgrade(cluster, spec) || spec.pki.is_none() {
+            "Run `etcd-manager pki rotate` on a workstation, and follow its instructions. If `offboard` has started the rotation, resume that command instead"
         } else {
             "Finish it as docs/guides/change/certificates.md describes"
         };

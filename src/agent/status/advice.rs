@@ -291,7 +291,7 @@ fn replace_without_data(report: &StatusReport, situation: &Situation) -> Option<
 fn move_from_lost_host(_: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let node = situation.on_lost_host.clone()?;
     let text = format!(
-        "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. With managed TLS, use the machine that has the CA, and run"
+        "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. Run"
     );
     Some(Remedy::run(text, AdvisedCommand::MoveMember { node }).only_if(Precondition::HostIsLost))
 }
@@ -409,7 +409,7 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Remedy {
              snapshot, run `etcd-manager restore --from-snapshot FILE`. If damaged files remain, `etcd-manager rescue DATA-DIR...` makes a snapshot from them (docs/handbook/rescue.md). To start empty, run `etcd-manager destroy`, then `apply`",
         ),
         (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Remedy::run(
-            "no voter has intact data, and no backup is verified. If none restores, see `etcd-manager rescue --help`. Choose one for `etcd-manager restore --id ID`",
+            "no voter has intact data, and no backup is verified. Without a usable backup, `etcd-manager rescue DATA-DIR...` saves damaged data. Otherwise, choose a backup for `etcd-manager restore --id ID`",
             AdvisedCommand::ListBackups,
         ),
         (true, _) => Remedy::run(

@@ -44,7 +44,7 @@ impl ClientCertificateReport {
                 days => format!("expires in {days} days,"),
             };
             format!(
-                "its certificate {when} {expires}. Run `{}` on the machine with the CA, and \
+                "its certificate {when} {expires}. Run `{}` on a workstation, and \
                  install the new files",
                 certificate.renewal_command()
             )

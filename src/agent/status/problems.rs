@@ -65,6 +65,11 @@ impl StatusReport {
         self.client_certificates = all;
     }
 
+    /// Adds a problem that only the workstation knows.
+    pub fn add_problem(&mut self, problem: Problem) {
+        self.replace_problems(|_| false, vec![problem]);
+    }
+
     pub(super) fn replace_problems(
         &mut self,
         is_replaced: fn(&ProblemCode) -> bool,

@@ -24,7 +24,8 @@ use crate::{
 };
 
 const SET_UP: &str = "Run `etcd-manager backup setup URL --ssh USER` on the workstation, with `--credentials-file FILE` if the store needs credentials";
-const SEND_CA: &str = "Run `etcd-manager apply` on the workstation that has the CA";
+const SEND_CA: &str =
+    "Run `etcd-manager apply` on a workstation, in a clone with `--offline-key FILE`";
 const ON_HOSTS: &str = "every backup directory is on a host's root or data file system";
 const MOUNT: &str = "Mount storage from another machine there, or add an object store with `etcd-manager backup setup`";
 const WAIT: &str =
@@ -77,7 +78,7 @@ pub(super) struct Evidence<'a> {
 
 impl<'a> Evidence<'a> {
     pub(super) fn of(
-        cluster: &ClusterSpec,
+        cluster: &'a ClusterSpec,
         spec: &'a BackupSpec,
         state: &'a ControlState,
         bundle: &str,

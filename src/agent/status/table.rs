@@ -27,6 +27,7 @@ const WIDE_COLUMNS: [&str; 14] = [
 
 /// How the status is shown.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct StatusView {
     /// Show every column and note, and do not wrap lines.
     pub is_wide: bool,
@@ -41,6 +42,8 @@ pub struct StatusView {
     pub options: Vec<String>,
     /// The user with which this operator reaches the hosts, if it is known.
     pub ssh_user: Option<String>,
+    /// Whether a command that uses the CA needs `--offline-key` on this machine.
+    pub needs_offline_key: bool,
 }
 
 impl StatusView {
@@ -68,7 +71,8 @@ impl StatusView {
             .and_then(|it| it.split(' ').next())
         {
             Some(verb) if VERBS.contains(&verb) => self.with_options(part),
-            _ => part.to_owned(),
+            Some(_) => part.to_owned() + self.key_option(part),
+            None => part.to_owned(),
         };
         text.split('`').map(complete).collect::<Vec<_>>().join("`")
     }
@@ -85,7 +89,27 @@ impl StatusView {
             Some((start, user)) => format!("{start} --ssh {}", base::shell::word(user)),
             None => command.to_owned(),
         };
-        options.filter(is_new).fold(command, |all, it| all + " " + it)
+        let key = self.key_option(&command);
+        options.filter(is_new).fold(command, |all, it| all + " " + it) + key
+    }
+
+    /// The option for a command that signs a certificate or decrypts a backup.
+    fn key_option(&self, command: &str) -> &'static str {
+        let words: Vec<&str> = command.split(' ').collect();
+        let has = |option| words.contains(&option);
+        let uses_key = match words[..] {
+            [_, "offboard" | "pki" | "token", ..]
+            | [_, "user", "add", ..]
+            | [_, "backup", "setup", ..] => true,
+            [_, "restore", ..] => !has("--from-snapshot"),
+            [_, "apply" | "member" | "control", ..] => has("--ssh"),
+            _ => false,
+        };
+        if self.needs_offline_key && uses_key && !has("--offline-key") {
+            " --offline-key FILE"
+        } else {
+            ""
+        }
     }
 }
 

@@ -137,6 +137,12 @@ impl Selection {
         others.any(|it| !it.is_empty() && own.contains(&it))
     }
 
+    /// Whether the settings hold a secret, which those of an instance role do not.
+    #[must_use]
+    pub fn has_keys(&self) -> bool {
+        self.credentials().flat_map(|(_, it)| &it.settings).any(|it| names::is_key(&it.name))
+    }
+
     /// A credentials file with only these settings, in the syntax that every release reads. `moved`
     /// has the new paths of [`Self::files`].
     #[must_use]

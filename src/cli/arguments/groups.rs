@@ -10,7 +10,18 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Change",
-        &["plan", "apply", "edit", "check", "spec", "member", "user", "migrate-v2", "destroy"],
+        &[
+            "plan",
+            "apply",
+            "edit",
+            "check",
+            "spec",
+            "member",
+            "user",
+            "offboard",
+            "migrate-v2",
+            "destroy",
+        ],
     ),
     (
         "Operate",

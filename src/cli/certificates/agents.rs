@@ -1,6 +1,5 @@
-//! Reaches the agents for the `pki` commands that work through them, as an operator whose
-//! certificate is in the PKI directory. A rotation updates these files, so it cannot lock itself
-//! out. Without the CA's key on this machine, the context's certificate is used.
+//! Reaches the agents for the `pki` commands that work through them, with the context's certificate or
+//! else as an operator in the PKI directory. A rotation updates either, so it cannot lock itself out.
 
 use std::{
     path::{Path, PathBuf},
@@ -31,6 +30,8 @@ use wire::agentpb::{
 use super::locate::{PkiLocation, is_same};
 use crate::ui::Ui;
 
+const UNMANAGED: &str = "the agents do not manage this cluster's certificates. Apply a spec with \
+    `renew = true` under [tls], or follow the offline procedure in docs/guides/change/certificates.md";
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// How long a failed call is repeated. Agents reconnect after a change of certificates.
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -73,7 +74,7 @@ impl Agents {
         if let Some(text) = expired_ca(&store.authority_file(), store.now) {
             return Err(Failure::new(NO_AGENT, text));
         }
-        let credentials = match found.own_credentials() {
+        let credentials = match found.own_credentials(store) {
             Some(own) => own,
             None => credentials_in(&operator(found, store, except)?),
         };
@@ -85,7 +86,11 @@ impl Agents {
             match timeout(ANSWER_MAX, connect::applied_spec(&mut agent, "")).await {
                 Ok(Ok(Some(applied))) => {
                     let spec = spec::parse(applied.source.as_ref(), &applied.text)?.spec;
-                    return Self::of(operator, credentials, spec, applied);
+                    let has_own_ca = spec.pki.is_none() && found.renews();
+                    if spec.renewal.is_none() && !has_own_ca {
+                        return Err(Failure::new(REFUSED, UNMANAGED));
+                    }
+                    return Ok(Self::of(operator, credentials, spec, applied));
                 }
                 Ok(Ok(None)) => reasons.push(format!("{address}: no spec is applied")),
                 Ok(Err(failure)) if failure.text == agent::CERTIFICATE_REVOKED => {
@@ -105,17 +110,11 @@ impl Agents {
         credentials: TlsOptions,
         spec: ClusterSpec,
         applied: SpecResponse,
-    ) -> Result<Self, Failure> {
-        if spec.renewal.is_none() {
-            let text = "the agents do not manage this cluster's certificates. Apply a spec with \
-                        `renew = true` under [tls], or follow the offline procedure in \
-                        docs/guides/change/certificates.md";
-            return Err(Failure::new(REFUSED, text));
-        }
+    ) -> Self {
         let mut hosts: Vec<String> = spec.nodes.iter().map(|node| node.host.clone()).collect();
         hosts.sort();
         hosts.dedup();
-        Ok(Self { operator, credentials, spec, applied, hosts })
+        Self { operator, credentials, spec, applied, hosts }
     }
 
     /// A new connection, which uses the operator's current files.

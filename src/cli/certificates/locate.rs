@@ -12,9 +12,11 @@ use ops::{
     },
     environment::Environment,
     outcome::{Failure, REFUSED},
+    own_certificate::OwnCertificate,
+    provision::enrol::tokens::enrols_hosts,
 };
-use pki::store::{AUTHORITY, NEXT, PkiError, Store, is_keyless};
-use spec::ClusterSpec;
+use pki::store::{AUTHORITY, NEXT, PkiError, Store, is_keyless, leaf};
+use spec::{ClusterSpec, tls::BUNDLE_FILE};
 
 /// The default directory, next to the spec or in the working directory.
 const DEFAULT: &str = "pki";
@@ -75,8 +77,7 @@ impl PkiDirArgs {
             let fetched = own.map(|spec| spec.source.with_file_name(DEFAULT));
             let pki = pki.or_else(|| fetched.filter(|dir| is_keyless(dir)));
             let text = format!(
-                "context {name:?} has no CA on this machine. Run this command on the machine that \
-                 has the CA, or pass --dir or --offline-key"
+                "context {name:?} has no CA on this machine. Pass --offline-key FILE, or --dir"
             );
             vec![pki.ok_or_else(|| Failure::new(REFUSED, text))?]
         } else {
@@ -95,6 +96,14 @@ impl PkiDirArgs {
         let (spec, mut context) = (given.or(nearby).or_else(saved), context.cloned());
         if let Some(spec) = spec.as_ref().filter(|_| is_keyless(&dir)) {
             context = connect::context_of(spec, &tls)?;
+        } else if let Some(spec) = spec.as_ref().filter(|_| context.is_none()) {
+            // A context with the same name can belong to another CA.
+            let own = leaf(&dir.join(AUTHORITY).join(BUNDLE_FILE)).ok();
+            let is_of_ca = |it: &Context| {
+                let issuer = it.cert.as_ref().and_then(|file| Some(leaf(file).ok()?.issuer));
+                own.is_some_and(|ca| Some(ca.subject) == issuer)
+            };
+            context = connect::context_of(spec, &tls).ok().flatten().filter(is_of_ca);
         }
         Ok(PkiLocation { dir, spec, context })
     }
@@ -109,20 +118,25 @@ impl PkiLocation {
         Ok(Store::open(environment.disk.clone(), &self.dir, &*environment.clock)?)
     }
 
-    /// The credentials of a colleague, who must not act as someone whose certificate she has issued.
-    pub(crate) fn own_credentials(&self) -> Option<TlsOptions> {
-        self.context.as_ref().filter(|_| is_keyless(&self.dir)).map(Context::credentials)
+    /// The context's certificate, if it is an operator's.
+    pub(crate) fn own_certificate(&self) -> Option<OwnCertificate> {
+        OwnCertificate::of(self.context.as_ref()?.credentials())
     }
 
-    /// Refuses a command that must be able to resume without the stored CA.
-    pub(crate) fn require_key(&self) -> Result<(), Failure> {
-        let text = "this command needs the CA's key on this machine\nRun it on the machine that has the CA, or follow docs/handbook/colleagues.md#take-over-the-ca";
-        if is_keyless(&self.dir) { Err(Failure::new(REFUSED, text)) } else { Ok(()) }
+    /// The context's credentials, so that nobody acts as someone whose certificate she has issued.
+    /// `None` selects an operator in the directory, which needs the CA's key on disk.
+    pub(crate) fn own_credentials(&self, store: &Store) -> Option<TlsOptions> {
+        let is_elsewhere = |own: OwnCertificate| {
+            own.is_valid(store)
+                && !own.file().parent().is_some_and(|it| is_same(it, &own.dir_in(store)))
+        };
+        let is_used = is_keyless(&self.dir) || self.own_certificate().is_some_and(is_elsewhere);
+        self.context.as_ref().filter(|_| is_used).map(Context::credentials)
     }
 
     /// Whether the cluster's agents renew their own certificates.
     pub(crate) fn renews(&self) -> bool {
-        self.spec.as_ref().is_some_and(|spec| spec.renewal.is_some())
+        self.spec.as_ref().is_some_and(enrols_hosts)
     }
 }
 

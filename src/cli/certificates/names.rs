@@ -65,9 +65,9 @@ fn warn_of_unchanged(before: &ClusterSpec, spec: &ClusterSpec, has_ca: bool, ui:
     };
     if let Some(names) = list(spec, before) {
         let cause = if has_ca || spec.renewal.is_none() {
-            "only enrolled hosts with `renew = true` get new names from `apply`\nOn the machine that has the CA, run `etcd-manager pki issue HOST --renew --file SPEC` for each host, and copy its directory"
+            "only enrolled hosts with `renew = true` get new names from `apply`\nRun `etcd-manager pki issue HOST --renew --file SPEC` for each host, and copy its directory"
         } else {
-            "this machine lacks the CA\nRun `etcd-manager apply` on the machine that has the CA, or with --offline-key"
+            "this machine lacks the CA\nRun `etcd-manager apply --offline-key FILE`"
         };
         ui.error(&format!("warning: cannot add {names} to the hosts' certificates: {cause}"));
     }

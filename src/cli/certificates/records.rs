@@ -76,7 +76,14 @@ pub(crate) async fn update_stored_ca(found: &PkiLocation, environment: &Environm
     let Ok(Some(mut agent)) = agent else { return ui.error(&SendError::NoAnswer.warning()) };
     if let Err(error) = send::send(&mut agent, &found.dir, spec, environment, ui).await {
         ui.error(&error.warning());
-    } else if let Err(Failure { text, .. }) = send::await_kit(&mut agent, KIT_MAX).await {
+    } else {
+        await_kit(&mut agent, ui).await;
+    }
+}
+
+/// Warns unless the stored CA reaches the backups in time.
+pub(crate) async fn await_kit(agent: &mut AgentClient<Channel>, ui: &mut Ui) {
+    if let Err(Failure { text, .. }) = send::await_kit(agent, KIT_MAX).await {
         ui.error(&format!("warning: a rebuild from the backups may lack this change: {text}"));
     }
 }
@@ -91,7 +98,7 @@ pub(crate) async fn users(found: &PkiLocation, store: &Store) -> Option<Vec<Stri
 
 async fn any_agent(found: &PkiLocation, store: &Store) -> Option<AgentClient<Channel>> {
     let local = || Some(credentials_in(&operator_dir(found, store, None).ok()?));
-    let tls = found.own_credentials().or_else(local).unwrap_or_default();
+    let tls = found.own_credentials(store).or_else(local).unwrap_or_default();
     let mut options = AgentOptions { agent: None, tls };
     if let Some(spec) = &found.spec {
         return connect::find_agent(spec, &options).await;

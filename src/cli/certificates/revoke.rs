@@ -70,13 +70,14 @@ pub(crate) async fn revoke(
             "note: this covers the certificates of {name} that the cluster has recorded"
         ));
     }
-    if advises_restart && agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree) {
+    let has_stock = agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree);
+    if advises_restart && has_stock && agents.spec.pki.is_some() {
         ui.error(
             "note: stock etcd rejects the revoked certificates on new connections, but \
              keeps open ones. To close them, run `etcd-manager restart --all`",
         );
     }
-    if was_operator {
+    if was_operator && !ui.is_step {
         ui.error(&remaining_access(name, &agents.spec));
     }
     Ok(serials)
@@ -92,7 +93,7 @@ fn remaining_access(name: &str, spec: &ClusterSpec) -> String {
     let keys =
         if send::is_enabled(spec) { "the offline key or the CA's key" } else { "the CA's key" };
     lines.push(format!(
-        "{keys}, which can issue new certificates: follow docs/handbook/colleagues.md#rotate-the-ca-and-the-backup-keys"
+        "{keys}, which can issue new certificates: run `etcd-manager offboard {name}`"
     ));
     lines.join("\n  ")
 }

@@ -25,9 +25,8 @@ use self::{
     draft::Draft,
     gather::{Adoptee, gather},
 };
-use super::init::cluster_name;
 use crate::{
-    options::{AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
+    options::{AgentArgs, SpecArgument, SshArgs, cluster_name, output_format, parsed::Parsed},
     requests::require_applied,
     ui::Ui,
 };

@@ -86,7 +86,9 @@ pub(crate) async fn run(
     let spec = loaded.spec.clone();
     let result = Box::pin(apply_loaded(loaded, how, environment, ui)).await;
     let is_done = result.as_ref().is_ok_and(|outcome| outcome.code() == OK);
-    prepared.conclude(&spec, is_done, apply.output, ui);
+    if !(is_done && ui.is_step) {
+        prepared.conclude(&spec, is_done, apply.output, ui);
+    }
     result
 }
 

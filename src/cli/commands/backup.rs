@@ -187,7 +187,7 @@ pub(crate) async fn run(
             if let Some(path) = &drill.from_snapshot {
                 return drill::of_snapshot(path, ask.output, environment, ui).await;
             }
-            if let Some(request) = drill.request() {
+            if let Some(request) = drill.request(environment) {
                 return drill::run(request, ask.output, environment, ui).await;
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
@@ -265,7 +265,7 @@ fn keygen(out: &Path, disk: &dyn Disk, ui: &mut Ui) -> Result<Outcome, Failure> 
         disk.remove_file(out)?;
         return Err(to_failure(error));
     }
-    ui.error(&format!("Keep a copy of {name} outside the cluster's hosts: backups encrypted with it cannot be read without it. Its public key, for `recipients`:"));
+    ui.error(&format!("Keep a copy of {name} outside the cluster's hosts: backups encrypted with it cannot be read without it. Its public key is:"));
     ui.line(&public);
     Ok(Outcome::Done)
 }

@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
+use disk::RealDisk;
 use ops::{
     connect::{
         self,
         context::{Context, change, load, save},
+        saved_key,
     },
     outcome::{Failure, Outcome, REFUSED, USAGE},
     provision::ssh::session::user_name,
@@ -82,6 +84,10 @@ struct Add {
     /// Reach the agents through SSH as this user, for example behind a jump host
     #[arg(long, value_name = "USER", value_parser = user_name, requires = "cert")]
     ssh: Option<String>,
+    /// Remember this path of the offline key, for the commands that need it. Without --cert, an
+    /// existing context keeps its credentials
+    #[arg(long = "offline-key", value_name = "FILE")]
+    saved_key: Option<PathBuf>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -109,6 +115,8 @@ pub(crate) async fn run(command: &ContextCommand, ui: &mut Ui) -> Result<Outcome
                 }
                 Ok(())
             })?;
+            saved_key::set(new, saved_key::get(name).as_deref())?;
+            saved_key::set(name, None)?;
             ui.line(&format!("renamed context {name} to {new}"));
         }
         Verb::Remove { name } => {
@@ -119,6 +127,7 @@ pub(crate) async fn run(command: &ContextCommand, ui: &mut Ui) -> Result<Outcome
                 contexts.current.take_if(|current| current == name);
                 Ok(())
             })?;
+            saved_key::set(name, None)?;
             ui.line(&format!("removed context {name}"));
         }
     }
@@ -131,12 +140,17 @@ struct Listed<'a> {
     #[serde(flatten)]
     context: &'a Context,
     current: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offline_key: Option<PathBuf>,
 }
 
 fn list(output: Output, ui: &mut Ui) -> Result<(), Failure> {
     let contexts = load()?;
-    let listed = |context| Listed { context, current: contexts.current() == Some(context) };
-    let all: Vec<Listed<'_>> = contexts.all.iter().map(listed).collect();
+    let all = Vec::from_iter(contexts.all.iter().map(|context| Listed {
+        context,
+        current: contexts.current() == Some(context),
+        offline_key: saved_key::get(&context.name),
+    }));
     if output == Output::Json {
         let text = serde_json::to_string_pretty(&all);
         ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
@@ -148,7 +162,7 @@ fn list(output: Output, ui: &mut Ui) -> Result<(), Failure> {
     }
     let width = all.iter().map(|it| it.context.name.len()).fold("NAME".len(), usize::max);
     ui.line(&format!("  {:width$}  TLS  AGENTS", "NAME"));
-    for Listed { context, current } in all {
+    for Listed { context, current, .. } in all {
         let mark = if current { '*' } else { ' ' };
         let tls = if context.cert.is_some() { "yes" } else { "no" };
         let (name, agents) = (&context.name, context.agents.join(", "));
@@ -159,6 +173,18 @@ fn list(output: Output, ui: &mut Ui) -> Result<(), Failure> {
 
 async fn add(arguments: &Add, ui: &mut Ui) -> Result<(), Failure> {
     let mut context = draft(arguments)?;
+    if let Some(file) = &arguments.saved_key {
+        let keyring = backup::Keyring::find(&RealDisk, file);
+        keyring.map_err(|error| Failure::new(USAGE, error.to_string()))?;
+        pki::gitignore::add_in_repository(file);
+        let contexts = load()?;
+        let existing = contexts.first(|it| context.agents.iter().any(|a| it.agents.contains(a)));
+        if let Some(Context { name, .. }) = existing.filter(|_| context.cert.is_none()) {
+            saved_key::set(name, Some(file))?;
+            ui.line(&format!("context {name} uses the offline key {}", file.display()));
+            return Ok(());
+        }
+    }
     context.agents.iter().for_each(|it| connect::tunnel::route(it, arguments.ssh.as_deref()));
     let names = [arguments.name.clone(), Some(context.name.clone()).filter(|it| !it.is_empty())];
     let mut names: Vec<String> = names.into_iter().flatten().collect();
@@ -185,6 +211,7 @@ async fn add(arguments: &Add, ui: &mut Ui) -> Result<(), Failure> {
         context.rename(alias);
     }
     save(&context)?;
+    arguments.saved_key.iter().try_for_each(|file| saved_key::set(&context.name, Some(file)))?;
     ui.line(&format!("the current context is {}: {}", context.name, context.agents.join(", ")));
     Ok(())
 }

@@ -1,9 +1,6 @@
 //! `eject`: leaves the cluster running under plain systemd units.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args};
 use host::problem::ProblemCode;
@@ -84,9 +81,9 @@ pub(crate) async fn run(
     let applied = require_applied(&mut agent).await?;
     let applied = spec::parse(applied.source.as_ref(), &applied.text)?;
     let plan = Plan::of(&applied.spec, &lineage)?;
-    if applied.spec.pki.is_some() && !has_ca_key(file, agent_options.tls.context.clone()) {
+    if applied.spec.pki.is_some() && !keep_ca_key(arguments, environment, ui)? {
         let advice = if applied.spec.backup.as_ref().is_some_and(|it| it.include_ca) {
-            "Unless a colleague has it, the backups hold the only copy. Take it over before you eject (docs/handbook/colleagues.md#take-over-the-ca)"
+            "Pass --offline-key FILE to write it to `pki/ca`"
         } else {
             "Get `pki/ca` from the machine that has it"
         };
@@ -114,8 +111,17 @@ pub(crate) async fn run(
     Ok(Outcome::Done)
 }
 
-fn has_ca_key(file: &Path, context: Option<String>) -> bool {
-    let spec = (!connect::is_missing(file)).then(|| file.to_owned());
-    let found = PkiDirArgs { dir: None, spec, context }.find();
-    found.is_ok_and(|it| it.dir.join(AUTHORITY).join(KEY_FILE).exists())
+/// Returns whether the CA's key is available. One from `--offline-key` is written to disk, because the
+/// cluster will no longer store it.
+fn keep_ca_key(arguments: &Eject, environment: &Environment, ui: &mut Ui) -> Result<bool, Failure> {
+    let spec = Some(arguments.spec.file.clone()).filter(|file| !connect::is_missing(file));
+    let context = arguments.agent_options.tls.context.clone();
+    let Ok(found) = (PkiDirArgs { dir: None, spec, context }).find() else { return Ok(false) };
+    let file = found.dir.join(AUTHORITY).join(KEY_FILE);
+    let Ok(key) = disk::read(&*environment.disk, &file) else { return Ok(false) };
+    if !file.exists() && !arguments.dry_run {
+        disk::replace(&disk::RealDisk, &file, &key)?;
+        ui.error(&format!("wrote {}: the CA's key; keep a safe copy", file.display()));
+    }
+    Ok(true)
 }

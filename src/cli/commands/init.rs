@@ -32,7 +32,10 @@ use pki::store::{AUTHORITY, PEOPLE};
 use spec::tls::bare;
 
 use self::stock::Stock;
-use crate::{options::SpecOption, ui::Ui};
+use crate::{
+    options::{SpecOption, cluster_name},
+    ui::Ui,
+};
 
 const HOW: &str = "for example: etcd-manager init prod 10.0.0.1 10.0.0.2 10.0.0.3";
 
@@ -87,11 +90,11 @@ pub(crate) struct Init {
     backup_to: Option<String>,
     /// Recover the spec and the CA from the backups in this object store or directory. With hosts,
     /// prepare a rebuild on them; without, manage the running cluster from this machine
-    #[arg(long, value_name = "URL|DIR", group = "backups", requires = "key_file")]
+    #[arg(long, value_name = "URL|DIR", group = "backups")]
     #[arg(conflicts_with = "auth")]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key
-    #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
+    #[arg(long, visible_alias = "offline-key", value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
     key_file: Option<PathBuf>,
     /// File with the object store's credentials, region and endpoint
     #[arg(long, value_name = "FILE", requires = "backups")]
@@ -120,7 +123,10 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let (name, hosts) = name_and_hosts(init, ui)?;
-    if let (Some(from), Some(key_file)) = (&init.from, &init.key_file) {
+    if let Some(from) = &init.from {
+        let missing =
+            || Failure::new(USAGE, "--from needs the offline key; pass --offline-key FILE");
+        let key_file = environment.offline_key.as_deref().ok_or_else(missing)?;
         let credentials_file = init.credentials_file.as_deref();
         let request = SourceRequest {
             from,
@@ -209,17 +215,6 @@ fn plan_backups(
         has_ca: true,
     };
     Ok(Some(BackupSetup::plan(&before, request, &*environment.disk)?))
-}
-
-/// Validates a cluster's name from the command line.
-pub(super) fn cluster_name(name: &str) -> Result<String, String> {
-    let is_legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_legal) {
-        return Ok(name.to_owned());
-    }
-    Err(format!(
-        "invalid cluster name {name:?}: use letters, digits, `.`, `_` and `-`, and start with a letter or digit"
-    ))
 }
 
 /// Takes the name and hosts from the arguments, or from the terminal, and validates them.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use ops::{
+    ca_archive::send,
     certificates::Contact,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
@@ -170,11 +171,6 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    if let PkiCommand::Rotate(Rotate { location, .. })
-    | PkiCommand::Upgrade(Upgrade { location, .. }) = &pki.command
-    {
-        location.find()?.require_key()?;
-    }
     let result = match &pki.command {
         PkiCommand::Init(init) => begin(init, environment, ui),
         PkiCommand::Issue(issue) => Box::pin(issued(issue, environment, ui)).await,
@@ -187,8 +183,8 @@ pub(crate) async fn run(
         PkiCommand::Show(show) => Box::pin(shown(show, environment, ui)).await,
     };
     let changed = match &pki.command {
-        // A rotation that stops part of the way has changed the CA too.
-        PkiCommand::Rotate(rotate) => Some(&rotate.location),
+        // An online rotation stores each of its phases.
+        PkiCommand::Rotate(rotate) if rotate.step.is_some() => Some(&rotate.location),
         PkiCommand::Issue(issue) if result.is_ok() => Some(&issue.location),
         PkiCommand::Revoke(revoke) if result.is_ok() => Some(&revoke.location),
         PkiCommand::Upgrade(upgrade) if result.is_ok() => Some(&upgrade.location),
@@ -206,7 +202,7 @@ fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
     if let Some(dir) = store.holder_dirs()?.first().filter(|_| !store.authority_file().exists()) {
         let text = format!(
             "{} has certificates from a CA that is elsewhere, and a second CA would not be \
-             trusted. Run `pki` commands on the machine that has the CA, or pass another --dir",
+             trusted. Pass --offline-key FILE to the other `pki` commands, or pass another --dir",
             dir.display()
         );
         return Err(Failure::new(REFUSED, text));
@@ -367,7 +363,8 @@ async fn rotate_online(
     let store = found.open(environment)?.without_hosts();
     let agents = Agents::find(&found, &store, None).await?;
     let (distributed, timeout) = (rotate.distributed, rotate.timeout);
-    Rotation { store: &store, agents: &agents, distributed, timeout, ui }.run().await
+    let spec = found.spec.as_ref().filter(|it| send::is_enabled(it));
+    Rotation { store: &store, agents: &agents, spec, distributed, timeout, ui }.run().await
 }
 
 /// Renews expiring certificates and prints where to copy them. After a failure, it still lists
@@ -431,6 +428,10 @@ async fn rotated(
     let found = rotate.location.find()?;
     let store = found.open(environment)?;
     store.check_offline_rotation()?;
+    if pki::store::is_keyless(&store.dir) {
+        let text = "an offline phase needs the CA's key on disk, because no agent can store a new one\nRun `etcd-manager init NAME --from URL --offline-key FILE` in an empty directory, and continue there";
+        return Err(Failure::new(REFUSED, text));
+    }
     let (phase, next) = match step {
         Step::Trust => (
             RotationPhase::Trust,

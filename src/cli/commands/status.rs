@@ -25,8 +25,9 @@ use ops::{
     certificates::register_and_update,
     connect,
     environment::Environment,
+    offboarding,
     outcome::{Failure, Outcome, USAGE},
-    reporter::Output,
+    reporter::{Output, Reporter},
 };
 
 pub(crate) use self::plugin::PluginOutput;
@@ -125,10 +126,13 @@ pub(crate) fn check(status: &Status, environment: &Environment) -> Result<Plugin
     let file = status.file_for("--check")?;
     let poll = |limit| fetch::status_within(limit, file, &status.agent_options);
     let report = wait::past_election(limit, &*environment.clock, poll)?;
-    let report = report.ok_or_else(|| {
+    let mut report = report.ok_or_else(|| {
         let limit = humantime::format_duration(limit);
         Failure::failed(format!("no status within {limit}; check the agents, or raise --timeout"))
     })?;
+    offboarding::problem(file, &*environment.disk)
+        .into_iter()
+        .for_each(|it| report.add_problem(it));
     Ok(PluginOutput::of(&report, base::unix_ms(environment.clock.wall())))
 }
 
@@ -163,6 +167,9 @@ pub(crate) async fn run(
         report
     };
     locate_spec_file(&mut report);
+    offboarding::problem(file, &*environment.disk)
+        .into_iter()
+        .for_each(|it| report.add_problem(it));
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
     let view = StatusView {
         is_wide: status.wide,

@@ -3,7 +3,6 @@
 mod add;
 mod change;
 mod credentials;
-mod generation;
 mod list;
 mod remove;
 mod rotate;
@@ -26,7 +25,6 @@ pub(crate) struct Users {
 enum Verb {
     /// Add a user with access to some prefixes, and write its credentials and connection settings
     ///
-    /// Run this on the machine that has the CA, or pass --offline-key.
     /// It is safe to run again, also with only the name.
     Add(add::Add),
     /// List the users in etcd and in the spec, with their access

@@ -1,38 +1,61 @@
-//! `--offline-key`, which gives a command the stored CA before it starts.
+//! `--offline-key`: finds the key in the option, its variable or the context, and gives a command the
+//! stored CA before it starts.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, Command, parser::ValueSource, value_parser};
 use ops::{
-    ca_archive::unlock::unlock,
+    ca_archive::{send, unlock::unlock},
     connect::{
-        self,
+        self, context,
         options::{AgentOptions, TlsOptions},
+        saved_key,
     },
     environment::Environment,
     host_files::is_copy,
     outcome::{Failure, USAGE},
+    provision::{
+        enrol::{ledger::Ledger, tokens::shown},
+        pending_rebuild,
+    },
     reporter::Reporter,
 };
+use pki::store::AUTHORITY;
+use spec::ClusterSpec;
+use tls::authority::KEY_FILE;
 
 const ID: &str = "offline-key";
-/// The commands that may sign a certificate or set up a host.
-const COMMANDS: [&str; 6] = ["apply", "edit", "member", "pki", "token", "user"];
-/// Their subcommands that need no CA, or need its key on this machine.
-const EXCEPTIONS: [&str; 3] = ["init", "list", "upgrade"];
+const VARIABLE: &str = "ETCD_MANAGER_OFFLINE_KEY";
+/// The commands that may sign a certificate or set up a host. Those that read backups have the option
+/// as a name of `--key-file`.
+#[rustfmt::skip]
+const COMMANDS: [&str; 11] = [
+    "apply", "backup setup", "control", "edit", "eject", "member", "offboard", "pki", "readdress",
+    "token", "user",
+];
+/// Their subcommands that need no CA.
+const EXCEPTIONS: [&str; 2] = ["init", "list"];
 
 pub(crate) fn add_to(program: Command) -> Command {
-    program.mut_subcommands(|it| if COMMANDS.contains(&it.get_name()) { add(it) } else { it })
+    program.mut_subcommands(|it| add(it, ""))
 }
 
-fn add(command: Command) -> Command {
+fn uses_ca(parent: &str, name: &str) -> bool {
+    [parent, name, &format!("{parent} {name}")].iter().any(|it| COMMANDS.contains(it))
+        && !EXCEPTIONS.contains(&name)
+}
+
+fn add(command: Command, parent: &str) -> Command {
+    let name = command.get_name().to_owned();
     if command.has_subcommands() {
-        return command
-            .mut_subcommands(|it| if EXCEPTIONS.contains(&it.get_name()) { it } else { add(it) });
+        return command.mut_subcommands(|it| add(it, &name));
+    }
+    if !uses_ca(parent, &name) {
+        return command;
     }
     let help = "Use the CA that the cluster stores, and decrypt it in memory with this key (docs/handbook/colleagues.md)";
     let option = Arg::new(ID).long(ID).value_name("FILE").value_parser(value_parser!(PathBuf));
-    command.arg(option.env("ETCD_MANAGER_OFFLINE_KEY").hide_env_values(true).help(help))
+    command.arg(option.env(VARIABLE).hide_env_values(true).help(help))
 }
 
 /// Makes git ignore the secret files that a command was given, if they are in a repository.
@@ -47,43 +70,87 @@ pub(crate) fn ignore_secrets(matches: &ArgMatches) {
     }
 }
 
+/// The key that a command uses without the option: the variable's, or else the context's if it exists.
+fn implied(file: &Path, tls: &TlsOptions) -> Option<PathBuf> {
+    let saved = || {
+        let context = match spec::load_despite_errors(file).ok().filter(|_| tls.context().is_none())
+        {
+            Some(spec) => connect::context_of(&spec, tls).ok()?,
+            None => {
+                context::selected(tls).ok()?.or_else(|| context::load().ok()?.current().cloned())
+            }
+        };
+        saved_key::get(&context?.name).filter(|it| it.exists())
+    };
+    std::env::var_os(VARIABLE).filter(|it| !it.is_empty()).map(PathBuf::from).or_else(saved)
+}
+
+/// Whether the commands that use the CA fail on this machine unless they get the option.
+pub(crate) fn is_needed(file: &Path, tls: &TlsOptions) -> bool {
+    let spec =
+        Some(file).filter(|it| it.is_file()).and_then(|it| spec::load_despite_errors(it).ok());
+    let has_key = |spec: &ClusterSpec| {
+        let ledger = Ledger::find(spec).ok().flatten();
+        ledger.is_some_and(|it| it.pki.join(AUTHORITY).join(KEY_FILE).exists())
+    };
+    spec.is_some_and(|spec| send::is_enabled(&spec) && !has_key(&spec))
+        && implied(file, tls).is_none()
+}
+
 /// The environment in which the command runs.
 pub(crate) async fn environment(
     mut matches: &ArgMatches,
     plain: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Environment, Failure> {
-    while let Some((_, inner)) = matches.subcommand() {
-        matches = inner;
+    let (mut parent, mut name) = ("", "");
+    while let Some((word, inner)) = matches.subcommand() {
+        (parent, name, matches) = (name, word, inner);
     }
-    let Some(key_file) = path(matches, ID) else { return Ok(plain.clone()) };
-    match unlocked(matches, &key_file, plain).await {
-        // The variable also reaches commands that turn out to need no CA.
-        Err(Failure { text, .. }) if matches.value_source(ID) == Some(ValueSource::EnvVariable) => {
-            reporter.error(&format!("warning: cannot use ETCD_MANAGER_OFFLINE_KEY: {text}"));
-            Ok(plain.clone())
-        }
-        result => result,
+    let (is_restore, uses_ca) = (name == "restore", uses_ca(parent, name));
+    if !uses_ca && !is_restore && parent != "backup" && (parent, name) != ("", "init") {
+        return Ok(plain.clone());
     }
-}
-
-async fn unlocked(
-    matches: &ArgMatches,
-    key_file: &Path,
-    plain: &Environment,
-) -> Result<Environment, Failure> {
     let named = ["file", "option", "argument", "spec"].into_iter().find_map(|id| path(matches, id));
     let file = named.unwrap_or_else(|| connect::DEFAULT.into());
-    // The agents must not choose the recipients of the updated archive.
-    if connect::is_missing(&file) {
-        let text = "the offline key needs the spec file\nRun this command in its directory, or pass --file";
-        return Err(Failure::new(USAGE, text));
-    }
     let text = |id: &str| matches.try_get_one::<String>(id).ok().flatten().cloned();
     let [cert, key, cacert, dir] = ["cert", "key", "cacert", "dir"].map(|id| path(matches, id));
     let tls = TlsOptions { context: text("context"), cert, key, cacert };
-    let (spec, options) = (spec::load(&file)?.spec, AgentOptions { agent: text("agent"), tls });
-    Box::pin(unlock(&spec, dir.as_deref(), key_file, &options, plain)).await
+    let given =
+        path(matches, ID).filter(|_| matches.value_source(ID) == Some(ValueSource::CommandLine));
+    let given = given.or_else(|| path(matches, "key_file"));
+    let is_given = given.is_some();
+    let offline_key = given.or_else(|| implied(&file, &tls));
+    let locked = Environment { offline_key, ..plain.clone() };
+    let Some(key_file) = locked.offline_key.as_ref().filter(|_| uses_ca || is_restore) else {
+        return Ok(locked);
+    };
+    // The agents must not choose the recipients of the updated archive.
+    let spec = match spec::load(&file) {
+        Ok(loaded) => loaded.spec,
+        Err(_) if is_restore || !is_given => return Ok(locked),
+        Err(_) if connect::is_missing(&file) => {
+            let text = "the offline key needs the spec file\nRun this command in its directory, or pass --file";
+            return Err(Failure::new(USAGE, text));
+        }
+        Err(errors) => return Err(errors.into()),
+    };
+    // Only a rebuild signs. Any other restore may have the key of another cluster.
+    if is_restore && pending_rebuild::check_none(&spec, &*plain.disk).is_ok()
+        || !is_given && !send::is_enabled(&spec)
+    {
+        return Ok(locked);
+    }
+    let options = AgentOptions { agent: text("agent"), tls };
+    match Box::pin(unlock(&spec, dir.as_deref(), key_file, &options, &locked, reporter)).await {
+        // An implied key also reaches commands that turn out to need no CA.
+        Err(Failure { text, .. }) if !is_given && !is_restore => {
+            reporter
+                .error(&format!("warning: cannot use the offline key {}: {text}", shown(key_file)));
+            Ok(locked)
+        }
+        result => result,
+    }
 }
 
 fn path(matches: &ArgMatches, id: &str) -> Option<PathBuf> {

@@ -9,6 +9,8 @@ use agent::StatusView;
 use control::Event;
 use ops::connect::{self, context, options::AgentOptions, ssh_user};
 
+use crate::options::offline_key;
+
 pub(crate) fn event_line(event: &Event) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
     let at = humantime::format_rfc3339_millis(at);
@@ -40,6 +42,7 @@ pub(crate) fn event_line(event: &Event) -> String {
 /// A plain view whose suggested commands select the same cluster as `file` and `agent_options`.
 pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView {
     let ssh_user = ssh_user::known(&cluster_name(file, agent_options).unwrap_or_default());
+    let needs_offline_key = offline_key::is_needed(file, &agent_options.tls);
     let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
     let options = [("--agent", &agent_options.agent), ("--context", &agent_options.tls.context)];
     let options = options.into_iter().filter_map(|(option, value)| {
@@ -50,6 +53,7 @@ pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView 
             .map(|file| format!("--file {}", base::shell::word(&file.to_string_lossy()))),
         options: options.collect(),
         ssh_user,
+        needs_offline_key,
         ..StatusView::default()
     }
 }

@@ -112,6 +112,7 @@ codes! {
     ClientCertificateExpiring = "client-certificate-expiring", Warning, Certificates;
     CertificatesOutdated = "certificates-outdated", Warning, Certificates;
     CertificateLacksNames = "certificate-lacks-names", Warning, Certificates;
+    OffboardingUnfinished = "offboarding-unfinished", Warning, Certificates;
     BackupFailed = "backup-failed", Warning, Backups;
     BackupOverdue = "backup-overdue", Warning, Backups;
     BackupUnverified = "backup-unverified", Warning, Backups;

@@ -16,7 +16,7 @@ use crate::{
         options::{AgentOptions, TlsOptions},
     },
     outcome::Failure,
-    provision::enrol::ledger::Ledger,
+    provision::enrol::{ledger::Ledger, tokens::enrols_hosts},
     reporter::Reporter,
 };
 
@@ -30,7 +30,7 @@ pub async fn refresh(
     spec: &ClusterSpec,
     reporter: &mut dyn Reporter,
 ) {
-    if spec.renewal.is_none() || !(Ledger { pki: store.dir.clone() }).is_in_use() {
+    if !enrols_hosts(spec) || !(Ledger { pki: store.dir.clone() }).is_in_use() {
         return;
     }
     let (Some(applied), Ok(ledger)) = (applied(agent, spec).await, store.ledger()) else { return };

@@ -1,4 +1,5 @@
 //! A disk on which decrypted secrets can be read at their usual paths, although they are only in memory.
+//! The key of a new CA stays in memory too.
 
 use std::{
     fmt, io,
@@ -7,6 +8,7 @@ use std::{
 };
 
 use disk::{DirItem, Disk, DiskFile, DiskLock, Open, sim::SimDisk};
+use tls::authority::KEY_FILE;
 
 /// A real file takes precedence over a secret at the same path. Listings show only real files.
 pub(super) struct WithSecrets {
@@ -22,10 +24,24 @@ impl WithSecrets {
     /// Creates only the file's directory on the real disk.
     pub(super) fn insert(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.real.create_dir_all(path.parent().unwrap_or(path))?;
+        disk::replace(&self.memory, &self.prepare(path)?, content)
+    }
+
+    /// Creates the directory of `path` in memory, and returns the file's path there.
+    fn prepare(&self, path: &Path) -> io::Result<PathBuf> {
         let path = resolved(path).ok_or(io::ErrorKind::NotFound)?;
         self.memory.create_dir_all(path.parent().unwrap_or(&path))?;
-        disk::replace(&self.memory, &path, content)
+        Ok(path)
     }
+
+    fn in_memory(&self, path: &Path) -> Option<PathBuf> {
+        resolved(path).filter(|path| self.memory.exists(path).unwrap_or(false))
+    }
+}
+
+/// Whether this is a CA's key, or the draft from which it is renamed.
+fn is_ca_key(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(KEY_FILE))
 }
 
 /// Commands name the PKI directory by relative and by absolute paths.
@@ -41,6 +57,9 @@ impl fmt::Debug for WithSecrets {
 
 impl Disk for WithSecrets {
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>> {
+        if how != Open::Read && is_ca_key(path) {
+            return self.memory.open(&self.prepare(path)?, how);
+        }
         match self.real.open(path, how) {
             Err(error) if how == Open::Read && error.kind() == io::ErrorKind::NotFound => {
                 resolved(path).and_then(|path| self.memory.open(&path, how).ok()).ok_or(error)
@@ -58,7 +77,11 @@ impl Disk for WithSecrets {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.real.rename(from, to)
+        let secret = self.in_memory(from);
+        if secret.is_none() || self.real.exists(from)? {
+            self.real.rename(from, to)?;
+        }
+        secret.map_or(Ok(()), |from| self.memory.rename(&from, &self.prepare(to)?))
     }
 
     fn exchange(&self, one: &Path, other: &Path) -> io::Result<()> {
@@ -82,7 +105,7 @@ impl Disk for WithSecrets {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.real.exists(path)
+        Ok(self.real.exists(path)? || self.in_memory(path).is_some())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {

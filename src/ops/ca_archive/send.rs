@@ -10,6 +10,7 @@ use wire::agentpb::{StoreCaRequest, StoreCaResponse, agent_client::AgentClient};
 
 use super::{
     ArchiveError, CaArchive, KEY, has_unknown_secrets, hosts_keyring, issuers, known_secrets,
+    last_copy,
 };
 use crate::{
     certificates::{self, Contact},
@@ -49,17 +50,27 @@ pub enum SendError {
 }
 
 impl SendError {
+    /// Whether this directory lacks the changes of another workstation.
+    pub const fn is_outdated(&self) -> bool {
+        matches!(self, Self::UnknownSecrets | Self::OutdatedSpec | Self::OtherRecipients)
+    }
+
     pub fn warning(&self) -> String {
-        let advice = match self {
-            Self::UnknownSecrets | Self::OutdatedSpec | Self::OtherRecipients => "",
-            _ => ". To try again, run `etcd-manager apply` on this machine",
-        };
+        let retry = ". To try again, run `etcd-manager apply` on this machine";
+        let advice = if self.is_outdated() { "" } else { retry };
         format!("warning: cannot update the CA that is stored with the backups: {self}{advice}")
     }
 }
 
 pub fn is_enabled(spec: &ClusterSpec) -> bool {
     spec.backup.as_ref().is_some_and(|backup| backup.include_ca)
+}
+
+/// The destination from which the cluster would be rebuilt. `backup setup` appends a directory.
+pub fn destination(spec: &ClusterSpec) -> Option<String> {
+    let backup = spec.backup.as_ref().filter(|it| it.include_ca)?;
+    let dir = || Some(backup.to.last()?.display().to_string());
+    backup.stores.first().map(ToString::to_string).or_else(dir)
 }
 
 /// A key that `new` would have the CA encrypted to, and `old` would not. A spec from the agents that
@@ -104,17 +115,27 @@ pub async fn send(
     if is_keyless(pki) && disk::read(&**disk, &pki.join(KEY)).is_err() {
         return Ok(());
     }
-    lost_cluster::mark_created(pki, &**disk).map_err(ArchiveError::from)?;
     let store = Store::open(disk.clone(), pki, &**clock)?;
+    Box::pin(send_from(agent, &store, spec, reporter)).await
+}
+
+/// Like [`send`], for a directory that is locked and has the CA's key.
+pub async fn send_from(
+    agent: &mut AgentClient<Channel>,
+    store: &Store,
+    spec: &ClusterSpec,
+    reporter: &mut dyn Reporter,
+) -> Result<(), SendError> {
+    let Store { disk, dir: pki, .. } = store;
+    lost_cluster::mark_created(pki, &**disk).map_err(ArchiveError::from)?;
     let (mut ledger, now_ms) = (store.ledger()?, base::unix_ms(store.now));
     // Adds the records of other workstations. After a failure, the rest of the kit still has them.
     drop(Box::pin(certificates::exchange(agent, pki, &mut ledger, now_ms, Contact::Reading)).await);
     store.save_ledger(&ledger)?;
-    Box::pin(issuers::refresh(agent, &store, spec, reporter)).await;
-    let archive = CaArchive::collect(&store, spec)?;
-    archive.mark_known(&store).map_err(ArchiveError::from)?;
-    let known = known_secrets(&store);
-    drop(store);
+    Box::pin(issuers::refresh(agent, store, spec, reporter)).await;
+    let archive = CaArchive::collect(store, spec)?;
+    archive.mark_known(store).map_err(ArchiveError::from)?;
+    let known = known_secrets(store);
     let recipients = spec.backup.as_ref().map_or(&[][..], |backup| &backup.recipients);
     let encrypted = archive.encrypt(recipients, &hosts_keyring(&**disk, pki, spec)?)?;
     for path in archive.missing_files(spec) {
@@ -143,7 +164,7 @@ pub async fn send(
     if applied.is_some_and(|it| !host_files::secrets(&it).is_subset(&host_files::secrets(spec))) {
         return Err(SendError::OutdatedSpec);
     }
-    let EncryptedCa { fingerprint, recipients, digest, data: content } = encrypted;
+    let EncryptedCa { fingerprint, recipients, digest, data: content } = encrypted.clone();
     let request = StoreCaRequest {
         fingerprint,
         recipients,
@@ -152,7 +173,13 @@ pub async fn send(
         wants_stored: false,
         replaces: Some(stored.digest),
     };
-    call(agent, request).await.map(drop)
+    call(agent, request).await?;
+    if is_keyless(pki)
+        && let Err(failure) = last_copy::write(&**disk, pki, &encrypted)
+    {
+        reporter.error(&format!("warning: {}", failure.text));
+    }
+    Ok(())
 }
 
 /// Returns the stored archive, and the CA bundle that the agent trusts.

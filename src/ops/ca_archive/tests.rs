@@ -107,7 +107,7 @@ fn digest(archive: &CaArchive) -> String {
 fn a_second_workstation_signs_from_memory_and_the_first_gets_its_changes() {
     let dir = TempDir::new().unwrap();
     let (first, mut new) = (archive(&dir), store(&dir, "new"));
-    new.disk = first.merge_into(&new, &digest(&first)).unwrap();
+    new.disk = first.merge_into(&new, &digest(&first), Hosts::Running).unwrap();
     new.issue(&IssueRequest {
         name: "web".to_owned(),
         holder: Holder::Client,
@@ -126,7 +126,7 @@ fn a_second_workstation_signs_from_memory_and_the_first_gets_its_changes() {
     assert!(has_unknown_secrets(&digest(&second), &known_secrets(&old)));
     // An archive that the directory has had before does not undo a later one.
     for archive in [&second, &first] {
-        archive.merge_into(&old, &digest(archive)).unwrap();
+        archive.merge_into(&old, &digest(archive), Hosts::Running).unwrap();
         assert_eq!(disk::read(&RealDisk, &old.dir.join(secret)).unwrap(), b"newer");
         assert_eq!(old.ledger().unwrap().serials_of("web").len(), 1);
     }
@@ -138,7 +138,7 @@ fn a_second_workstation_signs_from_memory_and_the_first_gets_its_changes() {
 fn only_an_issuer_that_the_ca_signed_for_the_host_is_imported() {
     let dir = TempDir::new().unwrap();
     let (first, mut new, other) = (archive(&dir), store(&dir, "new"), store(&dir, "other"));
-    new.disk = first.merge_into(&new, &digest(&first)).unwrap();
+    new.disk = first.merge_into(&new, &digest(&first), Hosts::Running).unwrap();
     other.create("a").unwrap();
     let request = tls::issuer::request(&RealDisk, &dir.path().join("host")).unwrap();
     let [genuine, foreign] = [&new, &other].map(|it| it.sign_issuer(&request, "h", &[]).unwrap());
@@ -155,7 +155,31 @@ fn an_archive_with_another_key_or_of_another_ca_is_not_merged() {
     let (good, new) = (archive(&dir), store(&dir, "new"));
     let mut bad = good.clone();
     bad.files.insert(KEY.into(), good.files[Path::new(NEXT_KEY)].clone());
-    assert!(bad.merge_into(&new, "").is_err() && !new.authority_file().exists());
+    assert!(bad.merge_into(&new, "", Hosts::Running).is_err() && !new.authority_file().exists());
     new.create("b").unwrap();
-    assert_eq!(good.merge_into(&new, "").unwrap_err().code, REFUSED);
+    assert_eq!(good.merge_into(&new, "", Hosts::Running).unwrap_err().code, REFUSED);
+}
+
+#[test]
+fn a_rotation_without_the_key_on_disk_replaces_the_first_workstations_ca() {
+    let dir = TempDir::new().unwrap();
+    let (old, mut new) = (store(&dir, "old"), store(&dir, "new"));
+    old.create("a").unwrap();
+    let first = CaArchive::collect(&old, &spec("")).unwrap();
+    first.mark_known(&old).unwrap();
+    new.disk = first.merge_into(&new, &digest(&first), Hosts::Running).unwrap();
+    let has_key = |store: &Store| [KEY, NEXT_KEY].iter().any(|it| store.dir.join(it).exists());
+    for phase in [RotationPhase::Trust, RotationPhase::Reissue, RotationPhase::Drop] {
+        new.rotate(phase, true).unwrap();
+        assert!(!has_key(&new));
+        // Each phase continues from the stored archive alone.
+        let stored = CaArchive::collect(&new, &spec("")).unwrap();
+        new.disk = Arc::new(RealDisk);
+        new.disk = stored.merge_into(&new, &digest(&stored), Hosts::Running).unwrap();
+    }
+    let last = CaArchive::collect(&new, &spec("")).unwrap();
+    assert_ne!(last.fingerprint(), first.fingerprint());
+    last.merge_into(&old, &digest(&last), Hosts::Running).unwrap();
+    assert!(!has_key(&old));
+    assert_eq!(disk::read(&RealDisk, &old.authority_file()).unwrap(), last.bundle().as_bytes());
 }

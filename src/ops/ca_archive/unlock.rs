@@ -4,8 +4,9 @@
 use std::{fs, path::Path, sync::Arc};
 
 use backup::Keyring;
+use base::certificates::EncryptedCa;
 use disk::Disk;
-use pki::store::{AUTHORITY, ISSUERS, Store, leaf};
+use pki::store::{AUTHORITY, ISSUERS, NEXT, Store, leaf};
 use spec::ClusterSpec;
 use tls::{
     Certificate,
@@ -13,21 +14,24 @@ use tls::{
 };
 
 use super::{
-    ArchiveError, BUNDLE, CaArchive, KEY, has_unknown_secrets, is_secret, known_secrets,
-    memory::WithSecrets, send,
+    ArchiveError, BUNDLE, CaArchive, Hosts, KEY, has_unknown_secrets, is_secret, known_secrets,
+    last_copy, memory::WithSecrets, send,
 };
 use crate::{
     connect::{self, options::AgentOptions},
     environment::Environment,
     host_files::{HOST_FILES, read_file, write_file},
-    outcome::{Failure, REFUSED, USAGE},
+    outcome::{Failure, NO_AGENT, REFUSED, USAGE},
     provision::{
         enrol::{
             ledger::{Ledger, Record},
             tokens::shown,
         },
         lost_cluster,
+        pending_rebuild::PendingRebuild,
+        workstation::pki_of,
     },
+    reporter::Reporter,
 };
 
 const NEXT_BUNDLE: &str = "next/ca.pem";
@@ -39,31 +43,72 @@ pub async fn unlock(
     key_file: &Path,
     agent_options: &AgentOptions,
     environment: &Environment,
+    reporter: &mut dyn Reporter,
 ) -> Result<Environment, Failure> {
-    let refused = |text: &str| Failure::new(REFUSED, text);
-    let keyring = Keyring::find(&*environment.disk, key_file)
-        .map_err(|error| Failure::new(USAGE, error.to_string()))?;
-    let mut agent = connect::require_agent(spec, agent_options).await?;
-    let (stored, _) = send::fetch(&mut agent).await.map_err(|error| refused(&error.to_string()))?;
-    let stored = stored.filter(|_| send::is_enabled(spec)).ok_or_else(|| {
-        refused("the cluster does not store its CA\nOn the machine that has the CA, run `etcd-manager backup setup`")
-    })?;
+    let (disk, own) = (&*environment.disk, pki_of(spec)?);
+    let keyring =
+        Keyring::find(disk, key_file).map_err(|error| Failure::new(USAGE, error.to_string()))?;
+    let pki = dir.unwrap_or(&own);
+    let (has_key, is_rebuild) =
+        (pki.join(KEY).exists(), PendingRebuild::read(pki, disk)?.is_some());
+    if has_key && (is_rebuild || !send::is_enabled(spec)) {
+        return Ok(environment.clone());
+    }
+    let stored = if is_rebuild {
+        let text =
+            "the stored CA is missing from this directory\nRun `etcd-manager init --from` again";
+        last_copy::read(disk, pki).ok_or_else(|| Failure::new(REFUSED, text))?
+    } else {
+        match fetch(spec, agent_options).await {
+            Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(environment.clone()),
+            Err(Failure { code: NO_AGENT, text }) => {
+                let missing = || Failure::new(NO_AGENT, text + &from_backups(spec, key_file));
+                let stored = last_copy::read(disk, pki).ok_or_else(missing)?;
+                reporter.error("note: no agent has sent the stored CA, so this command uses the copy that it last fetched");
+                stored
+            }
+            fetched => fetched?,
+        }
+    };
     let archive = CaArchive::decrypt(&stored, &keyring)?;
     // Any host can encrypt an archive, so the caller's own CA file decides which CA is genuine.
     let Some(cacert) = connect::credentials(spec, agent_options)?.cacert else {
-        return Err(refused(
-            "you have no credentials for this cluster\nRun `etcd-manager context add`",
-        ));
+        let text = "you have no credentials for this cluster\nRun `etcd-manager context add`";
+        return Err(Failure::new(REFUSED, text));
     };
     if !fingerprints(&fs::read_to_string(&cacert)?).contains(&archive.fingerprint()) {
-        return Err(refused(&format!(
-            "the stored CA is not in {}\nIf the CA was replaced, get your new credentials from the machine that has it, and run `etcd-manager apply` there",
+        let text = format!(
+            "the stored CA is not in {}\nIf the CA was replaced, get your new credentials from the operator who replaced it",
             shown(&cacert)
-        )));
+        );
+        return Err(Failure::new(REFUSED, text));
     }
-    let own = Ledger::find(spec)?.map_or_else(|| spec.source.with_file_name("pki"), |it| it.pki);
-    let store = Store::open(environment.disk.clone(), dir.unwrap_or(&own), &*environment.clock)?;
-    Ok(Environment { disk: archive.merge_into(&store, &stored.digest)?, ..environment.clone() })
+    let store = Store::open(environment.disk.clone(), pki, &*environment.clock)?;
+    let hosts = if is_rebuild { Hosts::Lost } else { Hosts::Running };
+    Ok(Environment { disk: archive.unlock_in(&store, &stored, hosts)?, ..environment.clone() })
+}
+
+async fn fetch(spec: &ClusterSpec, agent_options: &AgentOptions) -> Result<EncryptedCa, Failure> {
+    let mut agent = connect::require_agent(spec, agent_options).await?;
+    let fetched = send::fetch(&mut agent).await;
+    let (stored, _) = fetched.map_err(|error| Failure::new(REFUSED, error.to_string()))?;
+    stored.filter(|_| send::is_enabled(spec)).ok_or_else(|| {
+        let text = "the cluster does not store its CA\nRun `etcd-manager backup setup` in the directory that has pki/ca/ca-key.pem";
+        Failure::new(REFUSED, text)
+    })
+}
+
+/// The advice for getting the CA without an agent.
+fn from_backups(spec: &ClusterSpec, key_file: &Path) -> String {
+    let Some(from) = send::destination(spec) else { return String::new() };
+    let has_credentials = spec.backup.iter().any(|it| it.credentials_file.is_some());
+    format!(
+        "\nTo read the CA from the backups instead, which also renews your certificate if it has expired, run:\n  etcd-manager init {} --from {}{} --offline-key {}",
+        spec.name,
+        base::shell::word(&from),
+        if has_credentials { " --credentials-file FILE" } else { "" },
+        base::shell::word(&shown(key_file))
+    )
 }
 
 impl CaArchive {
@@ -71,8 +116,25 @@ impl CaArchive {
         self.files.get(Path::new(name)).map_or("", String::as_str)
     }
 
+    /// Like [`Self::merge_into`], and keeps the encrypted archive for when no agent answers.
+    pub(crate) fn unlock_in(
+        &self,
+        store: &Store,
+        stored: &EncryptedCa,
+        hosts: Hosts,
+    ) -> Result<Arc<dyn Disk>, Failure> {
+        let disk = self.merge_into(store, &stored.digest, hosts)?;
+        last_copy::write(&*disk, &store.dir, stored)?;
+        Ok(disk)
+    }
+
     /// Returns a disk that also has the secrets. An interrupted call can be repeated.
-    pub(super) fn merge_into(&self, store: &Store, digest: &str) -> Result<Arc<dyn Disk>, Failure> {
+    pub(super) fn merge_into(
+        &self,
+        store: &Store,
+        digest: &str,
+        hosts: Hosts,
+    ) -> Result<Arc<dyn Disk>, Failure> {
         // Only a holder of the CA's key can have made an archive that passes this check.
         let genuine = Authority::parse(
             self.bundle().as_bytes(),
@@ -80,10 +142,11 @@ impl CaArchive {
             Path::new(AUTHORITY),
         );
         genuine.map_err(|error| Failure::failed(format!("cannot load the stored CA: {error}")))?;
+        if store.dir.join(KEY).exists() {
+            self.archive_replaced(store)?;
+        }
         let (disk, has_key) = (&*store.disk, store.dir.join(KEY).exists());
-        if has_key {
-            self.check_current(store)?;
-        } else {
+        if !has_key {
             self.write_bundles(store)?;
         }
         let is_newer = has_unknown_secrets(digest, &known_secrets(store));
@@ -97,28 +160,43 @@ impl CaArchive {
             }
             if !has_key {
                 secrets.insert(&path, content)?;
+                // A new secret is kept on disk only until the cluster has stored it.
+                if read_file(disk, &path)?.is_some_and(|it| it == content) {
+                    disk.remove_file(&path)?;
+                }
             } else if is_host_file && !path.exists() {
                 write_file(disk, &path, content)?;
             }
         }
         self.mark_known(store)?;
-        self.merge_records(store)?;
-        Ok(Arc::new(secrets))
+        self.merge_records(store, hosts)?;
+        Ok(if has_key { store.disk.clone() } else { Arc::new(secrets) })
     }
 
-    /// Fails if the directory has the key of a CA that was replaced elsewhere.
-    fn check_current(&self, store: &Store) -> Result<(), Failure> {
+    /// Archives the directory's CA if another workstation has replaced it, or has started to.
+    fn archive_replaced(&self, store: &Store) -> Result<(), Failure> {
         let own = parse_all(&store.trusted()?);
-        let mut signers = [BUNDLE, NEXT_BUNDLE]
-            .into_iter()
-            .flat_map(|it| parse_all(self.text(it)).into_iter().take(1));
-        if signers.all(|ca| own.contains(&ca)) { Ok(()) } else { Err(other_authority(store)) }
+        let signer = |bundle| parse_all(self.text(bundle)).into_iter().next();
+        if [BUNDLE, NEXT_BUNDLE].into_iter().filter_map(signer).all(|ca| own.contains(&ca)) {
+            return Ok(());
+        }
+        let own = leaf(&store.authority_file())?;
+        let is_successor = signer(BUNDLE)
+            .is_some_and(|it| cluster_of(&it) == cluster_of(&own) && it.not_after >= own.not_after);
+        if !is_successor || known_secrets(store).is_empty() {
+            return Err(other_authority(store));
+        }
+        // In this order, because a next CA without a current one would be put into use.
+        for name in [NEXT, AUTHORITY].into_iter().filter(|it| store.dir.join(it).exists()) {
+            store.move_to_archive(name, name)?;
+        }
+        Ok(())
     }
 
     fn write_bundles(&self, store: &Store) -> Result<(), Failure> {
-        let cluster = |ca: &Certificate| ca.common_name.split(" CA ").next().map(str::to_owned);
-        let stored = parse_all(self.bundle()).first().and_then(cluster);
-        if leaf(&store.authority_file()).is_ok_and(|own| cluster(&own) != stored) {
+        let stored = parse_all(self.bundle());
+        let stored = stored.first().and_then(cluster_of);
+        if leaf(&store.authority_file()).is_ok_and(|own| cluster_of(&own) != stored) {
             return Err(other_authority(store));
         }
         for name in [BUNDLE, NEXT_BUNDLE] {
@@ -132,12 +210,15 @@ impl CaArchive {
         Ok(())
     }
 
-    fn merge_records(&self, store: &Store) -> Result<(), Failure> {
+    fn merge_records(&self, store: &Store, hosts: Hosts) -> Result<(), Failure> {
         let (disk, enrolments) = (&*store.disk, Ledger { pki: store.dir.clone() });
         if let Some(text) = self.files.get(Path::new("ca/issued.json")) {
             let mut ledger = store.ledger()?;
             ledger.absorb(serde_json::from_str(text).ok().ok_or(ArchiveError::Damaged)?);
             store.save_ledger(&ledger)?;
+        }
+        if hosts == Hosts::Lost {
+            return Ok(());
         }
         let issued = |it: Certificate| it.not_after - it.lifetime();
         for (name, text) in &self.files {
@@ -160,6 +241,10 @@ impl CaArchive {
         }
         Ok(lost_cluster::mark_created(&store.dir, disk)?)
     }
+}
+
+fn cluster_of(ca: &Certificate) -> Option<&str> {
+    ca.common_name.split(" CA ").next()
 }
 
 fn other_authority(store: &Store) -> Failure {

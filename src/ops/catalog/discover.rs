@@ -418,7 +418,18 @@ impl<'a> Reader<'a> {
             .clone()
             .or_else(|| backup_spec?.key_file.as_ref().map(on_this_machine));
         let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, &file));
-        Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
+        let mut keyring = keyring.unwrap_or_default();
+        if backup_source.key_file.is_none() {
+            if let Some(file) = &environment.offline_key {
+                keyring = keyring.and(Keyring::for_reading(&*environment.disk, file));
+            } else if spec.is_some_and(is_workstation)
+                && backup_spec.is_some_and(|it| !it.recipients.is_empty())
+            {
+                let advice = "pass the cluster's offline key with `--offline-key FILE`";
+                keyring = keyring.and(Keyring::lacking(advice.to_owned()));
+            }
+        }
+        Self { environment, credentials_file, keyring, cluster: None }
     }
 
     fn dir(&self, to: &Path) -> Result<Vec<ListedLocation>, Failure> {

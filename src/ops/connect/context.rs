@@ -9,6 +9,7 @@ use std::{
 
 use disk::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
+use tls::authority::fingerprints;
 
 use crate::{
     connect::{choose::HeldSpec, options::TlsOptions},
@@ -69,13 +70,15 @@ impl Context {
         Ok(self)
     }
 
-    /// Whether `new` describes the same cluster: it shares a host, and has the same CA unless the
-    /// earlier CA file is gone.
+    /// Whether `new` describes the same cluster: it shares a host, and a CA unless the earlier CA
+    /// file is gone. During a rotation, a file has two CAs.
     fn is_same_cluster(&self, new: &Self) -> bool {
-        let content = |context: &Self| fs::read(context.cacert.as_ref()?).ok();
-        let earlier = content(self);
+        let content = |context: &Self| fs::read_to_string(context.cacert.as_ref()?).ok();
+        let (earlier, later) = (content(self), content(new));
+        let later_cas = fingerprints(later.as_deref().unwrap_or_default());
+        let shares_ca = |bundle: &str| fingerprints(bundle).iter().any(|it| later_cas.contains(it));
         new.agents.iter().any(|address| self.lists(host_of(address)))
-            && (earlier.is_none() || earlier == content(new))
+            && (earlier == later || earlier.as_deref().is_none_or(shares_ca))
     }
 }
 
@@ -147,11 +150,15 @@ impl Contexts {
                 *known = Context { pki, spec, ..context };
             }
             Some(known) => {
+                let difference = if context.agents.iter().any(|it| known.lists(host_of(it))) {
+                    "another CA".to_owned()
+                } else {
+                    format!("other hosts ({})", known.agents.join(", "))
+                };
                 let text = format!(
-                    "context {name:?} already exists with other hosts ({}) or another CA; to \
-                     replace it, run `etcd-manager context remove {name}` first. To keep both, pass \
-                     `--as NAME` to `context add`",
-                    known.agents.join(", ")
+                    "context {name:?} already exists with {difference}; to replace it, run \
+                     `etcd-manager context remove {name}` first. To keep both, pass `--as NAME` to \
+                     `context add`"
                 );
                 return Err(Failure::new(REFUSED, text));
             }
@@ -332,6 +339,12 @@ mod tests {
         let first = with_ca("first", "A");
         assert!(first.is_same_cluster(&with_ca("copy", "A")));
         assert!(!first.is_same_cluster(&with_ca("other", "B")));
+        let now = base::Clock::wall(&base::SystemClock);
+        let old = tls::authority::Authority::create("old", now).unwrap();
+        let new = old.succeed("new", now).unwrap();
+        let after = with_ca("after", new.certificate());
+        assert!(with_ca("both", &new.bundle()).is_same_cluster(&after));
+        assert!(!with_ca("old", old.certificate()).is_same_cluster(&after));
     }
 
     #[test]

@@ -9,7 +9,7 @@ mod rebuild;
 use std::time::Duration;
 
 use agent::AddressChange;
-use pki::store::{AUTHORITY, Store, leaf};
+use pki::store::{AUTHORITY, GET_CA, Store, leaf};
 use serde::de::DeserializeOwned;
 use spec::{ClusterSpec, Loaded, tls::names_of_host};
 
@@ -147,7 +147,7 @@ impl<'a> Readdress<'a> {
                 return Ok(store);
             }
         }
-        Err(refused("the hosts need new certificates; run this command on the machine that has the cluster's CA".to_owned()))
+        Err(refused(format!("the hosts need new certificates, but the CA is not here\n{GET_CA}")))
     }
 
     /// Returns a host's new issuer and the CA bundle. Names that an operator has added are kept.

@@ -12,6 +12,7 @@ mod execute;
 mod files;
 mod inspect;
 mod install;
+mod installed;
 mod node_files;
 pub mod probe;
 mod prober;

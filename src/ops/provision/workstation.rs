@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pki::store::{AUTHORITY, Holder, IssueRequest, PEOPLE, Store, leaf};
+use pki::store::{AUTHORITY, PEOPLE, Store, leaf};
 use spec::{ClusterSpec, tls::BUNDLE_FILE};
 
 use crate::{
@@ -10,6 +10,7 @@ use crate::{
     environment::Environment,
     host_files::HostFiles,
     outcome::{Failure, REFUSED},
+    own_certificate::{OwnCertificate, operator},
     provision::enrol::{ledger::Ledger, tokens::shown},
 };
 
@@ -20,19 +21,44 @@ pub const OPERATOR: &str = "admin";
 /// those that exist, and writes nothing if the CA or the context belongs to another cluster.
 pub fn set_up_workstation(spec: &ClusterSpec, environment: &Environment) -> Result<(), Failure> {
     let pki = spec.source.with_file_name("pki");
-    let context = context_of(spec, &pki);
+    let context = context_of(spec, &pki, OPERATOR);
     check_authority(&spec.name, &pki)?;
     check_context(&context)?;
     let store = Store::open(environment.disk.clone(), &pki, &*environment.clock)?;
     store.create(&spec.name)?;
-    store.issue(&IssueRequest {
-        name: OPERATOR.to_owned(),
-        holder: Holder::Operator,
-        hosts: Vec::new(),
-        lifetime: tls::authority::LEAF_LIFETIME,
-        renew: false,
-    })?;
+    store.issue(&operator(OPERATOR, false))?;
     context::save(&context)
+}
+
+/// Makes a recovered PKI directory that of the cluster's context, which is created unless `old` is one.
+/// An operator keeps her name, and her files unless they are in another PKI directory. Returns the
+/// path of her certificate.
+pub(crate) fn take_up(
+    spec: &ClusterSpec,
+    store: &Store,
+    old: Option<&Context>,
+) -> Result<PathBuf, Failure> {
+    let own = old.and_then(|it| OwnCertificate::of(it.credentials()));
+    let name = own.as_ref().map_or(OPERATOR, |own| &own.name);
+    let mut context =
+        Context { ssh: old.and_then(|it| it.ssh.clone()), ..context_of(spec, &store.dir, name) };
+    if let Some((old, own)) = old.zip(own.as_ref())
+        && old.pki.as_ref().is_none_or(|pki| !own.file().starts_with(pki))
+    {
+        (context.cert, context.key, context.cacert) =
+            (old.cert.clone(), old.key.clone(), old.cacert.clone());
+    } else if OwnCertificate::of(context.credentials()).is_none() {
+        store.issue(&operator(name, true))?;
+    }
+    OwnCertificate::of(context.credentials()).iter().try_for_each(|own| own.update(store))?;
+    let file = context.cert.clone().unwrap_or_default();
+    context::change(|contexts| {
+        contexts.all.retain(|it| it.name != context.name);
+        contexts.current = Some(context.name.clone());
+        contexts.all.push(context);
+        Ok(())
+    })?;
+    Ok(file)
 }
 
 /// Finds this machine's copies of the hosts' secrets.
@@ -44,8 +70,8 @@ pub(crate) fn pki_of(spec: &ClusterSpec) -> Result<PathBuf, Failure> {
     Ok(Ledger::find(spec)?.map_or_else(|| spec.source.with_file_name("pki"), |it| it.pki))
 }
 
-fn context_of(spec: &ClusterSpec, pki: &Path) -> Context {
-    let credentials = pki.join(PEOPLE).join(OPERATOR);
+fn context_of(spec: &ClusterSpec, pki: &Path, operator: &str) -> Context {
+    let credentials = pki.join(PEOPLE).join(operator);
     Context {
         name: spec.name.clone(),
         cluster: None,

@@ -56,14 +56,16 @@ pub struct RebuildSource {
 pub enum SourceError {
     #[error("--from: {0}")]
     InvalidUrl(String),
-    #[error("{0}. Pass the cluster's offline key to --key-file")]
+    #[error("{0}. Pass the cluster's offline key to --offline-key")]
     KeyFile(#[from] KeyFileError),
     #[error(
         "key file {} is not a regular file. Save the key in a file with mode 0600, for example in /dev/shm, and pass that to --key-file",
         .0.display()
     )]
     KeyNotAFile(PathBuf),
-    #[error("the backups in {0} are encrypted. Pass their key to --key-file")]
+    #[error(
+        "the backups in {0} are encrypted. Pass their key to --key-file, or the offline key to --offline-key"
+    )]
     NoKey(String),
     #[error("cannot read {}: {cause}. {}", location.display(), access_advice(location, cause))]
     Unreadable { location: PathBuf, cause: io::Error },
@@ -82,7 +84,7 @@ pub enum SourceError {
     #[error("{0}")]
     SeveralUnmanaged(String),
     #[error(
-        "key file {} does not decrypt {object}: {cause}. Pass the cluster's offline key to --key-file",
+        "key file {} does not decrypt {object}: {cause}. Pass the cluster's offline key to --offline-key",
         key_file.display()
     )]
     WrongKey { key_file: PathBuf, object: String, cause: String },

@@ -15,13 +15,14 @@ use tls::authority::{fingerprints, parse_all};
 
 use super::{
     hosts::{hosts_of, substitute},
+    in_place,
     source::{RebuildSource, SourceRequest},
     survivors,
 };
 use crate::{
     ca_archive::{CaArchive, Hosts},
     catalog::restore_point::{PointRequest, RestorePointSelector, TimeRule, choose_and_read},
-    connect::context,
+    connect::context::{self, Context},
     environment::Environment,
     host_files::HostFiles,
     outcome::{Failure, REFUSED},
@@ -32,7 +33,7 @@ use crate::{
             tokens::{self, shown},
         },
         pending_rebuild::PendingRebuild,
-        workstation::set_up_workstation,
+        workstation::take_up,
     },
 };
 
@@ -51,11 +52,11 @@ enum Refusal {
     )]
     Lacks(Missing),
     #[error(
-        "{0} is already in use for a cluster or another rebuild. Run the command in an empty directory"
+        "{0} is already in use for another cluster or rebuild. Run the command in an empty directory"
     )]
     InUse(String),
     #[error(
-        "you already have a context for another cluster named {0}. Run `etcd-manager context rename {0} NEW` or `etcd-manager context remove {0}` first"
+        "you already have a context named {0}, with another CA than the backups. Run `etcd-manager context rename {0} NEW` or `etcd-manager context remove {0}` first"
     )]
     OtherContext(String),
 }
@@ -69,8 +70,12 @@ impl From<Refusal> for Failure {
 /// The decrypted and validated content of a kit.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The stored spec with the new hosts.
+    /// The directory's own spec, or else the stored one, with the new hosts.
     pub loaded: Loaded,
+    /// The text of the spec file, if it exists.
+    pub own_text: Option<String>,
+    /// The stored spec with the new hosts, if the directory's own differs from it.
+    pub other_text: Option<String>,
     pub source: RebuildSource,
     pub pki: PathBuf,
     /// The fingerprint of the signing CA. `None` if the cluster has no managed CA.
@@ -112,13 +117,22 @@ impl Recovered {
             return Err(Refusal::NoAuthority(shown(&pki.join(AUTHORITY))).into());
         }
         let mut pending = PendingRebuild::read(&pki, &*environment.disk)?;
+        let own = in_place::own_spec(file, &loaded, !hosts.is_empty(), &*environment.disk)?;
+        // The stored CA then replaces an outdated one of this cluster.
+        let is_in_place = own.is_some() && archive.is_some();
         let is_in_use = match &pending {
             Some(pending) => hosts.is_empty() || pending.uuid != kit.uuid,
-            None => !hosts.is_empty() && Ledger { pki: pki.clone() }.is_in_use(),
+            None => !hosts.is_empty() && own.is_none() && Ledger { pki: pki.clone() }.is_in_use(),
         };
-        if is_in_use || local.is_some() && local != fingerprint {
+        if is_in_use || !is_in_place && local.is_some() && local != fingerprint {
             return Err(Refusal::InUse(shown(&pki)).into());
         }
+        let own_text = own.as_ref().map(|it| it.text.clone());
+        let with_hosts =
+            |it: &Loaded| substitute(it, hosts).map_or_else(|_| it.text.clone(), |it| it.text);
+        let mut other_text = Some(with_hosts(&loaded));
+        loaded = own.unwrap_or(loaded);
+        other_text.take_if(|text| *text == with_hosts(&loaded));
         if !hosts.is_empty() {
             let missing =
                 rebuild_check::missing(&stored, fingerprint.as_deref(), &trusted, |_| false);
@@ -134,7 +148,18 @@ impl Recovered {
             pending.addresses.extend(survivors::addresses(&stored));
             pending.add_revocations(&kit);
         }
-        Ok(Self { loaded, source, pki, fingerprint, stored, kit, archive, pending })
+        Ok(Self {
+            loaded,
+            own_text,
+            other_text,
+            source,
+            pki,
+            fingerprint,
+            stored,
+            kit,
+            archive,
+            pending,
+        })
     }
 
     /// The recipients of the spec whose private keys are not in the key file.
@@ -175,61 +200,77 @@ impl Recovered {
         ]
     }
 
-    /// Writes everything but the spec. An interrupted call can be repeated.
-    pub async fn write(&mut self, environment: &Environment) -> Result<(), Failure> {
+    /// Writes everything but the spec. An interrupted call can be repeated. Returns the environment
+    /// that has the secrets, and the operator's certificate if the cluster has a CA.
+    pub async fn write(
+        &mut self,
+        environment: &Environment,
+    ) -> Result<(Environment, Option<PathBuf>), Failure> {
+        let mut environment = environment.clone();
         if self.fingerprint.is_none() {
-            return Ok(());
+            return Ok((environment, None));
         }
-        let old_pki = context::load()?.find(&self.stored.name).and_then(|it| it.pki.clone());
-        self.remove_old_context().await?;
+        let context = Box::pin(self.old_context()).await?;
         // A surviving PKI directory may know of revocations that never reached the backups.
-        let old = old_pki.and_then(|dir| pki::ledger::Ledger::read(&*environment.disk, &dir).ok());
+        let old_pki = context.as_ref().and_then(|it| it.pki.as_ref());
+        let old = old_pki.and_then(|dir| pki::ledger::Ledger::read(&*environment.disk, dir).ok());
         let revoked = old.map(|ledger| ledger.revoked_of_people()).unwrap_or_default();
-        let (disk, enrolments) = (&*environment.disk, Ledger { pki: self.pki.clone() });
-        let store = Store::open(environment.disk.clone(), &self.pki, &*environment.clock)?;
+        let mut store = Store::open(environment.disk.clone(), &self.pki, &*environment.clock)?;
         let hosts = if self.pending.is_some() { Hosts::Lost } else { Hosts::Running };
-        self.archive.iter().try_for_each(|archive| archive.write_back(&store, hosts))?;
+        match self.archive.as_ref().zip(self.kit.ca.as_ref()) {
+            Some((archive, stored)) if self.own_text.is_some() => {
+                store.disk = archive.unlock_in(&store, stored, hosts)?;
+                environment.disk = store.disk.clone();
+            }
+            Some((archive, _)) => archive.write_back(&store, hosts)?,
+            None => {}
+        }
+        let (disk, enrolments) = (&*environment.disk, Ledger { pki: self.pki.clone() });
         let ledger = merge_records(&store, &self.kit)?;
-        drop(store);
         if let Some(pending) = &mut self.pending {
-            // Before the first token, every issuer on record is an old host's.
-            if !enrolments.is_in_use() {
+            // Before the first token of the rebuild, every issuer on record is an old host's.
+            if !pending.file().exists() || !enrolments.is_in_use() {
                 pending.revoked.extend(ledger.of_hosts().map(|it| it.serial.clone()));
             }
             pending.revoked.extend([revoked, ledger.revoked_of_people()].concat());
             pending.save(disk)?;
-        }
-        let spec = &self.loaded.spec;
-        set_up_workstation(spec, environment)?;
-        for host in hosts_of(spec).iter().filter(|_| hosts == Hosts::Lost) {
-            if !enrolments.read(disk, host)?.is_some_and(|record| record.was_enrolled) {
-                tokens::ensure_file(&enrolments, spec, host, environment)?;
+            if pending.new_issuers(disk)?.is_empty() {
+                in_place::archive_hosts(&store)?;
             }
         }
-        Ok(())
+        let spec = &self.loaded.spec;
+        let certificate = take_up(spec, &store, context.as_ref())?;
+        drop(store);
+        for host in hosts_of(spec).iter().filter(|_| hosts == Hosts::Lost) {
+            if !enrolments.read(disk, host)?.is_some_and(|record| record.was_enrolled) {
+                tokens::ensure_file(&enrolments, spec, host, &environment)?;
+            }
+        }
+        Ok((environment, Some(certificate)))
     }
 
-    /// Removes this cluster's earlier context, unless that would redirect commands away from a
-    /// running cluster.
-    async fn remove_old_context(&self) -> Result<(), Failure> {
-        let (name, authorities) = (&self.stored.name, parse_all(&self.kit.ca_bundle));
-        let Some(old) = context::load()?.find(name).cloned() else { return Ok(()) };
+    /// This cluster's earlier context. Fails if a rebuild would redirect it, or this directory, away from
+    /// a running cluster.
+    async fn old_context(&self) -> Result<Option<Context>, Failure> {
+        let name = &self.stored.name;
+        let old = context::load()?.find(name).cloned();
+        // Any writer of the backups can store a CA, so the operator's own file must have it.
         let is_ours = |file: &PathBuf| {
-            let bundle = parse_all(&fs::read_to_string(file).unwrap_or_default());
-            !file.exists() || bundle.iter().any(|ca| authorities.contains(ca))
+            let bundle = fingerprints(&fs::read_to_string(file).unwrap_or_default());
+            !file.exists() || self.fingerprint.iter().any(|it| bundle.contains(it))
         };
-        if !old.cacert.as_ref().is_some_and(is_ours) {
+        if old.as_ref().is_some_and(|it| !it.cacert.as_ref().is_some_and(is_ours)) {
             return Err(Refusal::OtherContext(name.clone()).into());
         }
-        let is_elsewhere = old.pki.as_ref() != Some(&self.pki);
-        if let Some(pending) = self.pending.as_ref().filter(|_| is_elsewhere) {
-            survivors::check(name, &pending.addresses, &authorities, &[], old.credentials())
-                .await?;
+        let is_elsewhere = old.as_ref().is_some_and(|it| it.pki.as_ref() != Some(&self.pki));
+        if let Some(pending) = &self.pending
+            && (is_elsewhere || self.own_text.is_some() && !pending.file().exists())
+        {
+            let credentials = old.as_ref().map(Context::credentials).unwrap_or_default();
+            let authorities = parse_all(&self.kit.ca_bundle);
+            survivors::check(name, &pending.addresses, &authorities, &[], credentials).await?;
         }
-        context::change(|contexts| {
-            contexts.all.retain(|context| context.name != *name);
-            Ok(())
-        })
+        Ok(old)
     }
 
     /// The things that [`Self::write`] could not recover, each with the next step.
@@ -239,7 +280,7 @@ impl Recovered {
             let nodes = spec.nodes.iter().map(|it| (spec::DataPaths::of(it), it.binary.clone()));
             (spec.dir.clone(), spec.pki.clone(), spec.backup.clone(), Vec::from_iter(nodes))
         };
-        if locations(spec) != locations(stored) {
+        if self.own_text.is_none() && locations(spec) != locations(stored) {
             gaps.push(format!(
                 "the spec was applied as {}, and its relative paths now lead elsewhere. Make them absolute before you use it",
                 self.kit.spec_source
@@ -279,7 +320,7 @@ impl Recovered {
             && !given.shares_keys(&old, disk)
         {
             gaps.push(format!(
-                "the new hosts get the old hosts' store credentials, which differ from --credentials-file. If they are no longer valid, replace {} before `restore`",
+                "the new hosts get the old hosts' store credentials, which differ from --credentials-file. If they are no longer valid, write the new ones to {} before `restore`",
                 shown(&copies.local(path))
             ));
         }

@@ -50,14 +50,14 @@ const HOLDER: &str = "the-lost-cluster";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-lost\nTo copy another cluster into this one, pass its backups to --from, without --confirm-lost (docs/guides/backup/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --key-file FILE` in an empty directory"
+        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-lost\nTo copy another cluster into this one, pass its backups to --from, without --confirm-lost (docs/guides/backup/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
     )]
     NotPending,
     #[error(
         "nothing was changed: this user cannot read {0}, which records a pending rebuild. Run `init --from` and `restore` as the same user"
     )]
     PkiDenied(String),
-    #[error("a rebuild needs the offline key; pass --key-file")]
+    #[error("a rebuild needs the offline key; pass --offline-key FILE")]
     NoKey,
     #[error(
         "the backups in {0} belong to another cluster than the one that `init --from` selected. It may have been rebuilt already. Check --from, or run `init --from` again in an empty directory"
@@ -76,7 +76,7 @@ pub(super) enum Refusal {
     )]
     Occupied,
     #[error(
-        "no host was changed: the store credentials for the new hosts do not work for {url}: {cause}. Replace {file}, then run the same command again. If they work only from the hosts, pass `--ssh USER --copy {file}={path}`, or copy the file to each host and delete it here"
+        "no host was changed: the store credentials for the new hosts do not work for {url}: {cause}. Write working ones to {file}, then run the same command again. If they work only from the hosts, pass `--ssh USER --copy {file}={path}`, or copy the file to each host and delete it here"
     )]
     StoreCredentials { url: String, cause: String, file: String, path: String },
 }
@@ -200,9 +200,10 @@ impl Rebuild<'_> {
     /// Also returns the warning of [`RebuildSource::kit`].
     fn open(&mut self) -> Result<(RebuildSource, RebuildKit, Option<String>), Failure> {
         let (given, pending) = (&self.arguments.source, &mut self.pending);
+        let key_file = given.key_file.as_ref().or(self.environment.offline_key.as_ref());
         let request = SourceRequest {
             from: given.from.as_ref().unwrap_or(&pending.from),
-            key_file: Some(given.key_file.as_deref().ok_or(Refusal::NoKey)?),
+            key_file: Some(key_file.ok_or(Refusal::NoKey)?),
             credentials_file: given
                 .credentials_file
                 .as_deref()
@@ -227,7 +228,7 @@ impl Rebuild<'_> {
         let Some(on_hosts) = &backup.credentials_file else { return Ok(()) };
         let local = HostFiles::of(&self.pending.pki).local(on_hosts);
         let mut copied = self.arguments.ssh.copy.iter().filter_map(|it| it.rsplit('=').next());
-        if !local.exists()
+        if !disk.exists(&local)?
             || copied.any(|it| Path::new(it).file_name() == on_hosts.file_name())
             || !self.pending.new_issuers(disk)?.is_empty()
         {

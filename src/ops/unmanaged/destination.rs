@@ -175,14 +175,21 @@ impl<'a> Destination<'a> {
     ) -> io::Result<Manifest> {
         let (store, retries, id) = (&self.store, &mut self.retries, draft.id);
         let WriterState { name, uuid, checkpoint, .. } = self.writer;
-        let staging =
-            Store::new(environment.disk.clone(), &snapshot.with_file_name(""), name, uuid)
-                .with_keyring(store.keyring().clone())
-                .with_meter(&environment.meter);
+        // The watched disk stops at the reserve, so an upload needs only its compressed size.
+        let staging = Store::new(
+            std::sync::Arc::new(environment.watched_disk()),
+            &snapshot.with_file_name(""),
+            name,
+            uuid,
+        )
+        .with_keyring(store.keyring().clone())
+        .with_meter(&environment.meter);
         let local = if store.is_local() { store } else { &staging };
         // This removes the files of an earlier attempt, before the space check.
         local.begin(id, name)?;
-        backup::require_free_space(&*environment.disk, local.dir(), draft.snapshot.bytes)?;
+        if store.is_local() {
+            backup::require_free_space(&*environment.disk, local.dir(), draft.snapshot.bytes)?;
+        }
         if let Some(archive) = included {
             retries.run(|| store.put_included(id, archive))?;
         }

@@ -1,16 +1,17 @@
 //! The copy of stock etcd in the backups, and the plan of an upgrade whose binary is not installed.
-#![expect(clippy::disallowed_methods, reason = "simulates an operator's files")]
 
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::SOON;
 use crate::harness::{
     documents,
     hosts::{Hosts, OPERATOR, Profile, joined},
     oracle::{self, Kind},
+    phrases::backup::BINARY_NOT_STORED,
     s3::S3,
     wait,
 };
@@ -73,7 +74,7 @@ fn soak_the_binary_is_stored_once_and_a_rebuild_is_promised_only_with_it() -> Re
             .transpose()?;
     }
     hosts.succeed(&setup)?;
-    let digest = backup::binary_digest(&fs::read(oracle::server(Kind::Real35)?)?);
+    let digest = base::hex(&Sha256::digest(fs::read(oracle::server(Kind::Real35)?)?));
     ensure!(fs::read_to_string(home.join("binaries.sum"))?.contains(&digest));
 
     let drill = ["backup", "verify", "--from=s3://one", "--key-file=offline.key", "--output=json"];
@@ -103,7 +104,7 @@ fn soak_the_binary_is_stored_once_and_a_rebuild_is_promised_only_with_it() -> Re
     s3.fail("archive /binaries/")?;
     wait::until_blocking(4 * SOON, "the binary is named", || {
         let summary = await_promise(false)?;
-        ensure!(summary.contains("/etcd cannot be stored"), "{summary}");
+        ensure!(summary.contains(BINARY_NOT_STORED), "{summary}");
         Ok(())
     })?;
     assert_eq!(drill()?["passed"], false);

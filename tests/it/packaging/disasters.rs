@@ -14,7 +14,7 @@ fn with_s3_server(scenario: &str) -> Result<()> {
 }
 
 #[test]
-fn one_host_is_rebuilt_from_its_backups_and_the_offline_key() -> Result<()> {
+fn a_colleague_replaces_every_secret_and_rebuilds_one_host_from_her_clone() -> Result<()> {
     run_in_containers(SCRIPT, "smoke", "")
 }
 
@@ -46,6 +46,16 @@ fn soak_joined_hosts_are_rebuilt_twice_after_a_ca_rotation() -> Result<()> {
 #[test]
 fn soak_production_is_copied_to_staging_and_refreshed() -> Result<()> {
     with_s3_server("staging")
+}
+
+#[test]
+fn soak_a_second_operator_does_every_task_on_stock_etcd_from_a_clone() -> Result<()> {
+    with_s3_server("second_operator")
+}
+
+#[test]
+fn soak_a_second_operator_does_every_task_on_an_adopted_cluster() -> Result<()> {
+    with_s3_server("second_operator_adopted")
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(crate) struct DrillArgs {
     #[arg(long, value_name = "URL", conflicts_with_all = AGENT_ONLY)]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key, or the key of `backup create --endpoints`
-    #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
+    #[arg(long, visible_alias = "offline-key", value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
     key_file: Option<PathBuf>,
     /// With --from: the object store's credentials; read access is enough
     #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
@@ -41,10 +41,10 @@ pub(crate) struct DrillArgs {
 
 impl DrillArgs {
     /// `None` without `--from`.
-    pub(super) fn request(&self) -> Option<DrillRequest> {
+    pub(super) fn request(&self, environment: &Environment) -> Option<DrillRequest> {
         Some(DrillRequest {
             from: self.from.clone()?,
-            key_file: self.key_file.clone(),
+            key_file: self.key_file.clone().or_else(|| environment.offline_key.clone()),
             credentials_file: self.credentials_file.clone(),
             max_age: self.max_age,
             accept_loss: self.accept_loss,

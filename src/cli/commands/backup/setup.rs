@@ -19,6 +19,8 @@ use ops::{
     },
     reporter::{Output, Reporter},
 };
+use pki::store::{AUTHORITY, GET_CA};
+use tls::authority::KEY_FILE;
 use tonic::transport::Channel;
 use wire::agentpb::{CreateBackupRequest, agent_client::AgentClient};
 
@@ -55,10 +57,17 @@ pub(super) async fn run(
     let base = edit_spec::base(how, ui).await?;
     pending_rebuild::check_none(&base.before.spec, &*environment.disk)?;
     let ca = Ledger::find(&base.before.spec)?.map(|ledger| ledger.pki);
-    let ca = ca.filter(|dir| !pki::store::is_keyless(dir));
-    if !base.has_file() || ca.is_none() && base.before.spec.pki.is_some() {
-        let text = "cannot set up backups here: run this command in the directory with the cluster's spec file and CA, or pass --file";
+    if !base.has_file() {
+        let text = "cannot set up backups here: run this command in the directory with the cluster's spec file, or pass --file";
         return Err(Failure::new(REFUSED, text));
+    }
+    let has_key = |dir: &PathBuf| environment.disk.exists(&dir.join(AUTHORITY).join(KEY_FILE));
+    let ca = ca.filter(|dir| has_key(dir).unwrap_or(false));
+    if ca.is_none() && (base.before.spec.pki.is_some() || send::is_enabled(&base.before.spec)) {
+        return Err(Failure::new(
+            REFUSED,
+            format!("cannot set up backups without the CA\n{GET_CA}"),
+        ));
     }
     let pki = ca.clone().unwrap_or_else(|| base.before.spec.source.with_file_name("pki"));
     let request = SetupRequest {
@@ -91,7 +100,9 @@ pub(super) async fn run(
     confirm::before_edit(after, agent_options, ui).await?;
     base.save(after, how, ui)?;
     // Printed first, because backups are encrypted to the key even if a later step fails.
-    note(&(setup.advice() + "\n"), output, ui);
+    if !ui.is_step {
+        note(&(setup.advice() + "\n"), output, ui);
+    }
     let outcome =
         Box::pin(base.apply(after.clone(), how, how.request.timeout, environment, ui)).await?.0?;
     if outcome.code() != OK {

@@ -10,14 +10,15 @@ use ops::{
     },
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
-    provision::{enrol::tokens::shown, workstation::OPERATOR},
+    provision::enrol::tokens::shown,
     rebuild::{source::SourceRequest, workstation::Recovered},
     reporter::Reporter,
 };
-use pki::store::{AUTHORITY, PEOPLE};
+use pki::store::{AUTHORITY, is_keyless};
+use similar::TextDiff;
 use spec::Loaded;
 
-use super::{check_spec_file, write_spec};
+use super::write_spec;
 use crate::ui::Ui;
 
 pub(super) async fn run(
@@ -30,27 +31,29 @@ pub(super) async fn run(
     let is_default = file == Path::new(connect::DEFAULT);
     let file = std::path::absolute(file)?;
     let mut recovered = Recovered::read(request, &file, hosts, environment)?;
-    check_spec_file(&file, &recovered.loaded.text, environment).map_err(|_exists| {
-        let text = format!(
-            "{} already exists, so nothing was written. Run the command in an empty directory",
-            shown(&file)
-        );
-        Failure::new(REFUSED, text)
-    })?;
     recovered.source.warnings.iter().for_each(|text| ui.error(&format!("warning: {text}")));
     ui.warnings(&recovered.loaded.warnings);
     review(&recovered, ui)?;
-    recovered.write(environment).await?;
-    // The spec comes last, so that `apply` cannot find it without the record of the rebuild.
-    write_spec(&file, &recovered.loaded.text, environment)?;
+    let (environment, certificate) = &Box::pin(recovered.write(environment)).await?;
     let mut rows = Vec::new();
-    let mut report =
-        |path: &Path, what: &str| rows.push(vec!["wrote".to_owned(), shown(path), what.to_owned()]);
-    report(&file, "the spec");
-    if recovered.fingerprint.is_some() {
-        report(&recovered.pki.join(AUTHORITY), "the CA and its records");
-        report(&recovered.pki.join(PEOPLE).join(OPERATOR), "your credentials");
-        connect::context::path().iter().for_each(|path| report(path, "your contexts"));
+    let mut report = |is_new: bool, path: &Path, what: &str| {
+        let verb = if is_new { "wrote" } else { "kept" };
+        rows.push(vec![verb.to_owned(), shown(path), what.to_owned()]);
+    };
+    // The spec comes last, so that `apply` cannot find it without the record of the rebuild.
+    let (text, own) = (&recovered.loaded.text, recovered.own_text.as_ref());
+    match own {
+        None => write_spec(&file, text, environment)?,
+        Some(own) if own == text => {}
+        Some(own) => disk::replace_keeping(&file, own.as_bytes(), text.as_bytes())?,
+    }
+    report(own != Some(text), &file, "the spec");
+    if let Some(dir) = certificate.as_deref().and_then(Path::parent) {
+        let what =
+            if is_keyless(&recovered.pki) { "the CA's records" } else { "the CA and its records" };
+        report(true, &recovered.pki.join(AUTHORITY), what);
+        report(true, dir, "your credentials");
+        connect::context::path().iter().for_each(|path| report(true, path, "your contexts"));
     }
     ui.print(&base::table(&rows));
     recovered.gaps(environment)?.iter().for_each(|text| ui.error(&format!("warning: {text}")));
@@ -62,7 +65,7 @@ pub(super) async fn run(
     let option = if is_default { String::new() } else { format!(" --file {}", shown(&file)) };
     ui.line(&format!(
         "\nNo host has been changed. Review the spec, then rebuild the cluster:\n\n    \
-         etcd-manager restore{option} {ssh} --key-file {}\n\n\
+         etcd-manager restore{option} {ssh} --offline-key {}\n\n\
          Without SSH, run `etcd-manager join` on each host with its token from {}, and omit --ssh.",
         request.key_file.map_or_else(|| "FILE".to_owned(), shown),
         shown(&recovered.pki.join("tokens"))
@@ -75,7 +78,18 @@ fn review(recovered: &Recovered, ui: &mut Ui) -> Result<(), Failure> {
     let spec = &recovered.loaded.spec;
     ui.line(&format!("Found cluster {} in {}:", spec.name, recovered.source.store.dir().display()));
     recovered.review().iter().for_each(|(name, value)| ui.line(&format!("  {name:17} {value}")));
-    ui.line("Anyone with write access to the backups could have changed these settings.\n");
+    if let Some(stored) = &recovered.other_text {
+        let (file, diff) =
+            (shown(&spec.source), TextDiff::from_lines(stored, &recovered.loaded.text));
+        let diff = diff.unified_diff().header("the stored spec", &file).to_string();
+        let diff = Vec::from_iter(diff.lines().map(agent::escape_controls)).join("\n");
+        ui.error(&format!("warning: {file} differs from the stored spec, and is used instead of it:\n{diff}\nIf the file is outdated, update it, for example with `git pull`, and run this command again"));
+    }
+    ui.line(if recovered.own_text.is_some() {
+        "The settings are those of your spec file.\n"
+    } else {
+        "Anyone with write access to the backups could have changed these settings.\n"
+    });
     // A host could obtain the CA by adding its own recipient to the stored spec.
     let shares_ca = recovered.fingerprint.is_some() && !recovered.other_recipients().is_empty();
     let refusal = if ui.assumes_yes() {
@@ -97,10 +111,10 @@ async fn check_cluster(loaded: &Loaded, environment: &Environment, ui: &mut Ui) 
     {
         certificates::register(&mut agent, &spec.source, Contact::Reading, environment, ui).await;
         if applied.text != *text {
-            ui.error("warning: the cluster has a newer spec than its backups. Replace the file with the output of `etcd-manager spec` before the next `apply`");
+            ui.error("warning: the applied spec differs from your file. Compare it with the output of `etcd-manager spec` before the next `apply`");
         }
         return ui.line(&format!(
-            "\nThis machine manages cluster {} again. The lost machine's credentials are still valid; if it was stolen, see docs/guides/repair/rebuild.md#stolen-machines.",
+            "\nThis machine manages cluster {} again. Your earlier credentials are not revoked; if they were stolen, see docs/guides/repair/rebuild.md#stolen-machines.",
             spec.name
         ));
     }

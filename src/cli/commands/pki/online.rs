@@ -5,15 +5,20 @@
 use std::{path::PathBuf, time::Duration};
 
 use ops::{
-    outcome::{Failure, HELD, Outcome},
+    ca_archive::send,
+    outcome::{Failure, HELD, Outcome, REFUSED},
+    own_certificate::OwnCertificate,
     reporter::{Output, Reporter},
 };
 use pki::{
     issuers::has_issuer,
     rotate::{RotationPhase, RotationState},
-    store::{Store, leaf},
+    store::{Store, is_keyless, leaf},
 };
-use spec::tls::{HOSTS_DIR, bare};
+use spec::{
+    ClusterSpec,
+    tls::{HOSTS_DIR, bare},
+};
 use tls::authority::parse_all;
 use wire::agentpb::{CertificatesRequest, RestartRequest};
 
@@ -30,6 +35,8 @@ pub(crate) struct Rotation<'a> {
     /// A store that leaves the hosts' directories alone.
     pub(crate) store: &'a Store,
     pub(crate) agents: &'a Agents,
+    /// The spec file, if the cluster stores its CA.
+    pub(crate) spec: Option<&'a ClusterSpec>,
     /// Whether the operator confirms that the clients have their new files.
     pub(crate) distributed: bool,
     /// The time limit for each restart.
@@ -43,7 +50,7 @@ impl Rotation<'_> {
             self.agents.ask(host).await?;
         }
         self.phases().await.map_err(|failure| match failure.code {
-            HELD => failure,
+            code if code == HELD || self.ui.is_step => failure,
             code => {
                 let distributed = if self.distributed { " --distributed" } else { "" };
                 let advice = format!("To resume, run `etcd-manager pki rotate{distributed}`");
@@ -54,6 +61,12 @@ impl Rotation<'_> {
 
     async fn phases(&mut self) -> Result<Outcome, Failure> {
         let store = self.store;
+        // Fails before any change if the CA's key is not available.
+        store.authority()?;
+        if self.spec.is_none() && is_keyless(&store.dir) {
+            let text = "the new CA could not be stored, because the spec file lacks `include-ca`";
+            return Err(Failure::new(REFUSED, text));
+        }
         records::exchange(self.agents, store).await?;
         store.archive_revoked()?;
         if store.state()? != RotationState::Reissuing {
@@ -61,9 +74,13 @@ impl Rotation<'_> {
             self.distributed = false;
             self.ui.line("phase 1 of 3: trust both CAs");
             store.rotate(RotationPhase::Trust, true)?;
+            self.save().await?;
+            self.distribute(&store.trusted()?).await?;
+        } else if !self.all_trust_signer().await? {
             self.distribute(&store.trusted()?).await?;
         }
         let reissued = store.rotate(RotationPhase::Reissue, true)?;
+        self.save().await?;
         let gap = records::exchange(self.agents, store).await?;
         self.await_clients(&reissued, gap.as_deref())?;
         self.ui.line("phase 2 of 3: replace each host's issuer and certificates");
@@ -74,12 +91,47 @@ impl Rotation<'_> {
         self.distribute(store.authority()?.certificate()).await?;
         // Last, because this marks the rotation as finished.
         store.rotate(RotationPhase::Drop, true)?;
+        self.save().await?;
         self.ui.line(&format!(
             "the CA is replaced. Copies of {} must be replaced too; clients can now use the \
              ca.pem without the old CA",
             self.agents.operator.display()
         ));
         Ok(Outcome::Done)
+    }
+
+    /// A host may have lost the new CA since the first phase, as after a rollback of its disk.
+    async fn all_trust_signer(&self) -> Result<bool, Failure> {
+        let signer = leaf(&self.store.authority_file())?;
+        for host in &self.agents.hosts {
+            if !parse_all(&self.agents.ask(host).await?.bundle).contains(&signer) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Updates the caller's own files and the stored CA. If the key is only in memory, no host may
+    /// depend on a phase before this has succeeded.
+    async fn save(&mut self) -> Result<(), Failure> {
+        let (store, agents) = (self.store, self.agents);
+        OwnCertificate::of(agents.credentials.clone())
+            .iter()
+            .try_for_each(|it| it.update(store))?;
+        let Some(spec) = self.spec else { return Ok(()) };
+        let mut agent = agents.client(&agents.hosts[0])?;
+        match Box::pin(send::send_from(&mut agent, store, spec, self.ui)).await {
+            // An outdated directory must not replace another workstation's rotation.
+            Err(error) if is_keyless(&store.dir) || error.is_outdated() => {
+                return Err(Failure::new(
+                    REFUSED,
+                    format!("cannot store the CA in the cluster: {error}"),
+                ));
+            }
+            Err(error) => self.ui.error(&error.warning()),
+            Ok(()) => records::await_kit(&mut agent, self.ui).await,
+        }
+        Ok(())
     }
 
     /// Installs a bundle on every host, then restarts the nodes that cannot reload it.
@@ -119,12 +171,18 @@ impl Rotation<'_> {
     /// phase would otherwise cut them off. `gap` is the reason why some clients may be unknown.
     fn await_clients(&mut self, reissued: &[PathBuf], gap: Option<&str>) -> Result<(), Failure> {
         let mut clients = self.store.people()?;
-        clients.retain(|dir| *dir != self.agents.operator);
-        let nodes = &self.agents.spec.nodes;
-        let admits_anyone = nodes.iter().any(|node| !node.flags.contains_key("trusted-ca-file"));
+        let own = OwnCertificate::of(self.agents.credentials.clone());
+        clients.retain(|dir| own.as_ref().is_none_or(|own| *dir != own.dir_in(self.store)));
+        let spec = &self.agents.spec;
+        // The nodes of an adopted cluster do not use this CA.
+        let admits_anyone = spec.pki.is_some()
+            && spec.nodes.iter().any(|node| !node.flags.contains_key("trusted-ca-file"));
         let is_new = |dir: &PathBuf| reissued.iter().any(|file| file.starts_with(dir));
         let is_alone = clients.is_empty() && !admits_anyone && gap.is_none();
         let is_confirmed = self.distributed && !clients.iter().any(is_new);
+        if self.ui.is_step && !self.distributed {
+            return Err(Failure::new(HELD, "the rotation is waiting for the clients"));
+        }
         let has_missing = records::print_missing(self.store, gap, self.ui)?;
         if !has_missing && (is_alone || is_confirmed) {
             return Ok(());

@@ -31,10 +31,12 @@ pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
         match renew(context, file, environment) {
             Ok(()) => ui.error(&format!("renewed your certificate for {name}")),
             Err(reason) => ui.error(&format!(
-                "warning: your certificate for {name} is valid only until {}, and {reason}. On the \
-                 machine with the CA, run `etcd-manager pki issue --renew --expiring`, then \
-                 replace {} and its key",
+                "warning: your certificate for {name} is valid only until {}, and {reason}. Run \
+                 `etcd-manager pki issue {} --for {} --renew --offline-key FILE`, or ask another \
+                 operator for a new {}",
                 certificate.expires(),
+                certificate.common_name,
+                if certificate.role() == Some(tls::Role::Reader) { "reader" } else { "operator" },
                 file.display()
             )),
         }

@@ -26,6 +26,12 @@ pub(super) async fn issue(
     }
     let was_operator = store.is_operator(name);
     print(&store.issue(request)?, ui);
+    let own = found.own_certificate().filter(|it| it.name == *name && holder == Holder::Operator);
+    if let Some(own) = own.filter(|_| request.renew)
+        && own.install(store)?
+    {
+        ui.line(&format!("updated  {}, which your context uses", own.file().display()));
+    }
     records::exchange_if_reachable(found, store, Contact::Changing, ui).await;
     if was_operator && holder != Holder::Operator {
         let after = if holder == Holder::Reader { "reader" } else { "client" };

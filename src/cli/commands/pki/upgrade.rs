@@ -21,7 +21,7 @@ use pki::{
 use spec::{
     Binary, ClusterSpec, Loaded,
     edit::{self, EditError},
-    tls::{BUNDLE_FILE, RESTRICT_PEERS},
+    tls::RESTRICT_PEERS,
 };
 use tls::authority::parse_all;
 use wire::agentpb::PlanRequest;
@@ -54,6 +54,7 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     let found = upgrade.location.find()?;
     let store = found.open(environment)?;
+    store.authority()?;
     if store.state()? != RotationState::Idle {
         let text = "a CA rotation is in progress; finish it with `etcd-manager pki rotate` first";
         return Err(Failure::new(REFUSED, text));
@@ -207,11 +208,6 @@ async fn edit_file(local: &ClusterSpec, agents: &Agents) -> Result<bool, Failure
 
 /// The options that select the credentials with which `agents` connects.
 fn as_operator(agents: &Agents, location: &PkiDirArgs) -> AgentOptions {
-    let (cert, key) = pair(&agents.operator, "client");
-    let cacert = Some(agents.operator.join(BUNDLE_FILE));
-    let context = location.context.clone();
-    AgentOptions {
-        agent: None,
-        tls: TlsOptions { context, cert: Some(cert), key: Some(key), cacert },
-    }
+    let tls = TlsOptions { context: location.context.clone(), ..agents.credentials.clone() };
+    AgentOptions { agent: None, tls }
 }

@@ -26,6 +26,7 @@ use super::{
     snapshot_file,
     verdict::{Situation, with_lost},
 };
+use crate::options::offline_key;
 use crate::ui::Ui;
 
 /// How long the agents may take to elect a leader and take over their nodes in a new control group.
@@ -99,12 +100,8 @@ async fn recover_without(job: &Job<'_>, lost: &Lost, ui: &mut Ui) -> Result<Outc
     let commands = run.next_commands(&found.plan);
     let outcome = if proceeds { Box::pin(run.act(found, ui)).await? } else { Outcome::Done };
     if outcome.code() == OK && (proceeds || !acts) && !commands.is_empty() {
-        // A new host needs certificates, and the CA's key is not on the hosts.
-        let location = if job.spec.pki.is_some() { " on the machine with the CA" } else { "" };
-        let text = format!(
-            "\nTo restore the full size of the cluster, run{location}:\n  {}",
-            commands.join("\n  ")
-        );
+        let text =
+            format!("\nTo restore the full size of the cluster, run:\n  {}", commands.join("\n  "));
         match arguments.output {
             Output::Text => ui.line(&text),
             Output::Json => ui.error(&text),
@@ -329,6 +326,8 @@ impl<'a> Run<'a> {
         let file =
             Some(file.display().to_string()).filter(|_| *file != Path::new(connect::DEFAULT));
         let AgentOptions { agent, tls } = arguments.agent_options.clone();
+        let key =
+            if offline_key::is_needed(self.job.file, &tls) { " --offline-key FILE" } else { "" };
         let path = |path: Option<PathBuf>| path.map(|path| path.display().to_string());
         let options = [
             ("--file", file),
@@ -345,7 +344,7 @@ impl<'a> Run<'a> {
         let ssh = connect::ssh_user::option(&spec.name);
         let off = spec.nodes.iter().filter(|node| hosts.contains(&node.host));
         let moves = off.zip(1..).map(|(node, number): (_, u32)| {
-            format!("move {} --host NEW-HOST-{number} {ssh}", node.name)
+            format!("move {} --host NEW-HOST-{number} {ssh}{key}", node.name)
         });
         let emptied = plan.voters.iter().filter(|it| plan.serves() && it.class == "LOST");
         let commands = moves.chain(emptied.map(|voter| format!("replace {}", voter.node)));

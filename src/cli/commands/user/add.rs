@@ -17,9 +17,10 @@ use spec::{
 };
 use wire::agentpb::SetPasswordRequest;
 
-use super::{change::Change, credentials::Credentials, generation, list};
+use super::{change::Change, credentials::Credentials, list};
 use crate::{
     edit_spec::{self, Base, EditArgs},
+    generation,
     ui::{Ui, confirm},
 };
 

@@ -20,13 +20,13 @@ use tls::{Certificate, Role};
 use tonic::transport::Channel;
 use wire::agentpb::{CertificatesRequest, agent_client::AgentClient};
 
-use super::generation;
 use crate::{
     certificates::{
         locate::{PkiDirArgs, PkiLocation},
         records, revoke,
     },
     edit_spec::EditArgs,
+    generation,
     ui::Ui,
     variables::{self, PASSWORD_FILE, REMOVED_FILE, TLS_VARIABLES, VARIABLES_FILE},
 };
@@ -338,9 +338,11 @@ impl<'a> Credentials<'a> {
             agent
                 .certificates(CertificatesRequest { revoke, holder, ..Default::default() })
                 .await?;
-            ui.error(&format!(
-                "note: this revokes only the certificates of {name} that the cluster has recorded"
-            ));
+            if !ui.is_step {
+                ui.error(&format!(
+                    "note: this revokes only the certificates of {name} that the cluster has recorded"
+                ));
+            }
         }
         for serial in serials {
             ui.line(&match output {

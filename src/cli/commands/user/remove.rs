@@ -8,14 +8,14 @@ use ops::{
     reporter::Reporter,
 };
 use spec::{
-    ClusterSpec, Loaded,
-    accounts::ROOT,
+    Loaded,
     edit::{self, Edit},
 };
 
-use super::{change::Change, credentials::Credentials, generation, list};
+use super::{change::Change, credentials::Credentials, list};
 use crate::{
     edit_spec::{self, Base, EditArgs},
+    generation::{self, is_managers},
     ui::Ui,
 };
 
@@ -56,11 +56,6 @@ pub(super) async fn run(
         return Err(Failure::new(USAGE, text));
     }
     Box::pin(delete(name, &base, how, environment, ui)).await
-}
-
-/// R20: the manager needs these users.
-pub(super) fn is_managers(spec: &ClusterSpec, name: &str) -> bool {
-    name == ROOT || spec.auth.as_ref().is_some_and(|auth| auth.user == name)
 }
 
 /// Removes the user from the spec and from etcd, and then revokes its certificates.

@@ -14,9 +14,10 @@ use ops::{
 };
 use spec::{ClusterSpec, accounts::Login, edit};
 
-use super::{add, change::Change, credentials::Credentials, generation, list, remove};
+use super::{add, change::Change, credentials::Credentials, list, remove};
 use crate::{
     edit_spec::{self, Base, EditArgs},
+    generation,
     ui::{Ui, text::view_for},
 };
 
@@ -91,7 +92,7 @@ pub(super) async fn run(
     let found = Box::pin(Found::fetch(spec, how)).await?;
     let old = found.predecessors(&declared, newest);
     for user in old.iter().copied().chain([newest]) {
-        if remove::is_managers(spec, user) {
+        if generation::is_managers(spec, user) {
             let text = format!(
                 "cannot rotate {user}: the manager needs this user\nTo change its password, see docs/guides/setup/authentication.md"
             );
@@ -163,7 +164,7 @@ async fn start(
     let install_dir = rotate.install_dir.clone().unwrap_or_else(|| last.install_dir());
     let change = Change { base, after: &after, how, environment };
     let outcome = Box::pin(add::create(&change, &new, Some(install_dir), false, ui)).await?;
-    if outcome.code() == OK && !how.dry_run && !how.no_apply {
+    if outcome.code() == OK && !how.dry_run && !how.no_apply && !ui.is_step {
         let command =
             format!("etcd-manager user rotate {} --retire-old", generation::application(old));
         let view = view_for(&how.request.spec.file, &how.request.agent_options);

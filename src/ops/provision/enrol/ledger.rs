@@ -8,6 +8,7 @@ use std::{
 
 use agent::enrol::{Secret, Token, protocol::Application};
 use disk::Disk;
+use pki::store::is_keyless;
 use serde::{Deserialize, Serialize};
 use spec::{ClusterSpec, tls::bare};
 
@@ -133,7 +134,10 @@ impl Ledger {
 
     /// The directory of a CA that secures only the agents, as `adopt --ssh` creates it.
     pub(super) fn of_agents(spec: &ClusterSpec) -> Option<Self> {
-        let ledger = Self { pki: connect::context_of(spec, &TlsOptions::default()).ok()??.pki? };
+        let context = connect::context_of(spec, &TlsOptions::default()).ok()??;
+        // A colleague's context does not name the directory that `--offline-key` fills.
+        let fetched = Some(spec.source.with_file_name("pki")).filter(|it| is_keyless(it));
+        let ledger = Self { pki: context.pki.or(fetched)? };
         let has_ca = ledger.pki.join("ca").is_dir();
         (spec.pki.is_none() && has_ca && ledger.is_in_use()).then_some(ledger)
     }

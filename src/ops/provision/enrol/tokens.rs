@@ -29,7 +29,7 @@ pub(crate) fn pki_dir(spec: &ClusterSpec) -> &Path {
 }
 
 /// Whether the cluster's hosts get their certificates by enrolment.
-pub(crate) fn enrols_hosts(spec: &ClusterSpec) -> bool {
+pub fn enrols_hosts(spec: &ClusterSpec) -> bool {
     spec.renewal.is_some() || Ledger::of_agents(spec).is_some()
 }
 

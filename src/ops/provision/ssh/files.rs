@@ -90,18 +90,15 @@ pub(super) fn resolve<'a>(
     let all = expected(spec, None);
     let is_release = argument.ends_with(".tar.gz") || argument.strip_suffix(".tgz").is_some();
     let has_name = |path: &Path| path.file_name() == local.file_name();
-    let mut matches = all.iter().filter(|(path, kind)| match &named {
-        Some(named) => named == **path,
-        None => has_name(path) || is_release && **kind == Kind::Binary,
+    let mut matches = all.iter().filter(|(path, kind)| {
+        let is_implied = has_name(path) || is_release && **kind == Kind::Binary;
+        named.as_ref().map_or(is_implied, |named| named == **path)
     });
-    match (matches.next(), matches.next()) {
-        (Some((path, kind)), None) => Ok((local, path, *kind)),
-        _ => {
-            let of_nodes =
-                BTreeSet::from_iter(spec.nodes.iter().flat_map(|node| node_files(spec, node)));
-            Err(FileError::NoDestination(all.keys().map(PathBuf::from).chain(of_nodes).collect()))
-        }
+    if let (Some((path, kind)), None) = (matches.next(), matches.next()) {
+        return Ok((local, path, *kind));
     }
+    let of_nodes = BTreeSet::from_iter(spec.nodes.iter().flat_map(|node| node_files(spec, node)));
+    Err(FileError::NoDestination(all.keys().map(PathBuf::from).chain(of_nodes).collect()))
 }
 
 /// The upload for `path` on a host with this architecture, if the operator named one.

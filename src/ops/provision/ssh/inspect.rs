@@ -11,12 +11,12 @@ use super::{
     checks::{self, Failures, Findings},
     decide::{self, AgentState, Work},
     files::Upload,
+    installed::Binaries,
     probe::{self, ProbeRequest},
     prober::Prober,
     programs::Programs,
     route,
     session::Session,
-    supply::Binaries,
     survey::{Survey, survey},
     transfer::Transfer,
 };

@@ -5,19 +5,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use backup::{BINARY_BYTES_MAX, Store};
-use spec::ClusterSpec;
 
 use super::{
     Setup,
     decide::AgentState,
     files::{self, Kind, Upload},
     inspect::Host,
+    installed::Binaries,
     programs::{Program, machine},
-    session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
+    session::{COPY_MAX, Session},
 };
 use crate::{
     connect,
@@ -27,43 +27,7 @@ use crate::{
     },
 };
 
-/// Prints the architecture, and then a line for each argument.
-const LIST: &str = r#"
-uname -m
-for file; do if [ -f "$file" ]; then sha256sum <"$file"; else echo none; fi; done"#;
 const READ: &str = r#"head -c "$2" "$1""#;
-
-/// The digests of those binaries of the spec that one host has.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Binaries {
-    architecture: String,
-    pub(super) sha256: BTreeMap<PathBuf, String>,
-}
-
-impl Binaries {
-    pub(super) async fn list(spec: &ClusterSpec, session: &Session) -> Result<Self, SshError> {
-        let paths = spec.stock_binaries();
-        if paths.is_empty() {
-            return Ok(Self::default());
-        }
-        let names = Vec::from_iter(paths.iter().map(|it| it.to_string_lossy()));
-        let names = Vec::from_iter(names.iter().map(|it| &**it));
-        let output = session.run(LIST, &names, &[], SCRIPT_MAX).await?;
-        let mut words = output.lines().map(|line| line.split(' ').next().unwrap_or_default());
-        let architecture = words.next().unwrap_or_default().to_owned();
-        let found = paths.into_iter().zip(words);
-        let found = found.filter_map(|(path, it)| Some((path.into(), digests::sha256(it).ok()?)));
-        Ok(Self { architecture, sha256: found.collect() })
-    }
-
-    fn digests(&self) -> impl Iterator<Item = BinaryDigest> {
-        self.sha256.iter().map(|(path, sha256)| BinaryDigest {
-            path: path.clone(),
-            architecture: self.architecture.clone(),
-            sha256: sha256.clone(),
-        })
-    }
-}
 
 fn digest_of(upload: &Upload) -> Option<BinaryDigest> {
     let architecture = machine(&upload.content.bytes).filter(|_| upload.kind == Kind::Binary)?;

@@ -11,10 +11,10 @@ use super::{
     binaries,
     files::{self, FileError, Kind, Upload},
     install::STAGE,
+    installed::Binaries,
     node_files,
     programs::Program,
     session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
-    supply::Binaries,
     survey::Survey,
     tarball,
 };

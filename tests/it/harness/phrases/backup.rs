@@ -132,3 +132,4 @@ pub(crate) const RESUMING_COPY: &str = "resuming the copy of backup";
 pub(crate) const STOPPED_COPYING: &str = "stopped copying backup";
 pub(crate) const UPLOAD_WAITS: &str = "the upload waits for host";
 pub(crate) const NO_LATER_WRITES: &str = "No writes are recorded after revision";
+pub(crate) const BINARY_NOT_STORED: &str = " cannot be stored";

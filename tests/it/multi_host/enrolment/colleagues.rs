@@ -46,6 +46,44 @@ fn set_up(site: &Site) -> Result<()> {
 }
 
 #[test]
+fn soak_a_colleague_rotates_the_ca_from_memory_under_her_own_name() -> Result<()> {
+    let site = Site::new(3)?;
+    let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
+    let run = |code, script: &str| site.expect(code, OPERATOR, script);
+    let ann = |code, script: &str| run(code, &format!("{ANN} && {script}"));
+    set_up(&site)?;
+    ann(0, &format!("etcd-manager context add {KEY} && etcd-manager backup diff"))?;
+    ann(0, &format!("etcd-manager backup setup {NAS} --dry-run"))?;
+    ann(0, "cp ~/client.pem old.pem && etcd-manager pki issue ann --for operator --renew")?;
+    ann(1, "cmp ~/client.pem old.pem")?;
+    ann(6, "etcd-manager pki rotate")?;
+    // The first workstation, which lacks the new CA, must not start a rotation of its own.
+    run(5, "etcd-manager pki rotate")?;
+    ann(0, "etcd-manager status")?;
+    // Another clone continues with the stored CA alone.
+    ann(0, "mv pki ../ann-pki && etcd-manager pki revoke bob")?;
+    ann(0, "etcd-manager pki issue admin --for operator --renew")?;
+    ann(0, "etcd-manager pki rotate --distributed && etcd-manager status")?;
+    ann(0, "test -z \"$(find . ../ann-pki -name 'ca-key*')\"")?;
+    let events = ann(0, "etcd-manager events")?.out;
+    let mut issuers = events.lines().rev().filter(|it| it.contains("issuer"));
+    ensure!(issuers.next().is_some_and(|it| it.contains("CN=ann")), "{events}");
+
+    // The first workstation gets its new files, and its outdated CA is archived.
+    run(0, "cp ann/pki/people/admin/*.pem pki/people/admin")?;
+    run(0, "etcd-manager pki issue web --for client --offline-key offline.key")?;
+    run(0, "! test -e pki/ca/ca-key.pem && cmp pki/people/web/ca.pem ann-home/ca.pem")?;
+
+    // Without a usable certificate, she has the last copy of the stored CA, and then the backups.
+    let lock_out = "cp old.pem ~/client.pem && ! etcd-manager status";
+    let renew = "etcd-manager pki issue ann --for operator --renew";
+    ann(0, &format!("{lock_out} && {renew} && etcd-manager status"))?;
+    let advice = ann(4, &format!("{lock_out} && mv pki ../ann-pki-2 && {renew} {KEY}"))?.err;
+    ann(0, &format!("{} && etcd-manager status", advice.lines().last().unwrap_or_default()))?;
+    ann(0, "! test -e pki/ca/ca-key.pem && ! test -e pki/people/admin").map(drop)
+}
+
+#[test]
 fn soak_a_colleague_works_with_the_offline_key_until_the_keys_are_replaced() -> Result<()> {
     let site = Site::new(3)?;
     let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
@@ -69,7 +107,7 @@ fn soak_a_colleague_works_with_the_offline_key_until_the_keys_are_replaced() -> 
     ensure!(demoted.err.contains("etcd-manager pki revoke bob"), "{demoted:?}");
     ann(0, &format!("etcd-manager pki revoke bob {KEY}"))?;
     ann(5, &format!("etcd-manager pki revoke ann {KEY}"))?;
-    ann(5, &format!("etcd-manager pki rotate {KEY}"))?;
+    ann(5, "etcd-manager pki rotate")?;
     ann(1, "grep -r -e AGE-SECRET -e \"$(sed -n 3p ../pki/ca/ca-key.pem)\" . ~")?;
 
     run(0, &format!("{APPLY} && diff -r pki/issuers ann/pki/issuers"))?;

@@ -1,7 +1,10 @@
 //! Names the successive users of one application: `app`, `app.gen2`, `app.gen3` and so on. etcd has one
 //! password for each user, so credentials that overlap need two users.
 
-use spec::accounts::Accounts;
+use spec::{
+    ClusterSpec,
+    accounts::{Accounts, ROOT},
+};
 
 const SEPARATOR: &str = ".gen";
 
@@ -13,21 +16,26 @@ fn split(user: &str) -> (&str, u32) {
     numbered.unwrap_or((user, 1))
 }
 
-pub(super) fn application(user: &str) -> &str {
+/// R20: the manager needs these users, so they have no generations.
+pub(crate) fn is_managers(spec: &ClusterSpec, name: &str) -> bool {
+    name == ROOT || spec.auth.as_ref().is_some_and(|auth| auth.user == name)
+}
+
+pub(crate) fn application(user: &str) -> &str {
     split(user).0
 }
 
-pub(super) fn next(user: &str) -> String {
+pub(crate) fn next(user: &str) -> String {
     let (application, number) = split(user);
     format!("{application}{SEPARATOR}{}", u64::from(number) + 1)
 }
 
-pub(super) fn precedes(old: &str, new: &str) -> bool {
+pub(crate) fn precedes(old: &str, new: &str) -> bool {
     application(old) == application(new) && split(old) < split(new)
 }
 
 /// The declared users of the same application as `name`, oldest first.
-pub(super) fn declared<'a>(accounts: &'a Accounts, name: &str) -> Vec<&'a str> {
+pub(crate) fn declared<'a>(accounts: &'a Accounts, name: &str) -> Vec<&'a str> {
     let users = accounts.users.keys().map(String::as_str);
     let mut users = Vec::from_iter(users.filter(|it| application(it) == application(name)));
     users.sort_by_key(|it| split(it).1);
@@ -35,7 +43,7 @@ pub(super) fn declared<'a>(accounts: &'a Accounts, name: &str) -> Vec<&'a str> {
 }
 
 /// The user that has replaced `name`, if that one is retired. Otherwise `name` itself.
-pub(super) fn current<'a>(accounts: &'a Accounts, name: &'a str) -> &'a str {
+pub(crate) fn current<'a>(accounts: &'a Accounts, name: &'a str) -> &'a str {
     let newest = declared(accounts, name).pop();
     newest.filter(|it| precedes(name, it) && !accounts.users.contains_key(name)).unwrap_or(name)
 }
