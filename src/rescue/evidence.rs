@@ -157,7 +157,7 @@ impl<'a> Evidence<'a> {
             let revision = tree.revision.unwrap_or(file.revision);
             let fits = |index: &u64| anchors.allow(Position { index: *index, revision });
             if !tree.matches_log && !anchors.0.is_empty() {
-                // A restore numbers the entries anew.
+                // A restore renumbers the entries.
                 let restored = log.restored_at.filter(|_| file.is_sound());
                 let own = (tree.revision.is_none() && anchors.bounds(tree.index).0 <= revision)
                     .then_some(tree.index);
