@@ -670,11 +670,11 @@ fn error_codes_and_pages_match() {
     }
     let mut faults = Vec::new();
     for (code, path) in &codes {
-        if !root().join(format!("docs/reference/errors/{code}.md")).exists() {
-            faults.push(format!("{path}: {code} needs a page docs/reference/errors/{code}.md"));
+        if !root().join(format!("docs/errors/{code}.md")).exists() {
+            faults.push(format!("{path}: {code} needs a page docs/errors/{code}.md"));
         }
     }
-    for page in files("docs/reference/errors", ".md") {
+    for page in files("docs/errors", ".md") {
         let name = page.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         if name.starts_with("E-") && !codes.contains_key(&name) {
             faults.push(format!("{}: no source file uses the error code {name}", short(&page)));

@@ -27,11 +27,11 @@ jobs:
           path: |
             .cache/oracle
             .cache/released
-          key: programs-${{ hashFiles('scripts/oracle', 'scripts/released', 'tests/oracle/*/go.sum') }}
+          key: programs-${{ hashFiles('scripts/oracle', 'scripts/fetch/released', 'tests/oracle/*/go.sum') }}
           restore-keys: programs-
       # The programs are cached before the tests run, so that a failure does not discard them.
       - if: steps.programs.outputs.cache-hit != 'true'
-        run: .ci/hosted sh -c 'scripts/oracle && scripts/released --build'
+        run: .ci/hosted sh -c 'scripts/oracle && scripts/fetch/released --build'
       - if: steps.programs.outputs.cache-hit != 'true'
         uses: actions/cache/save@v5
         with:

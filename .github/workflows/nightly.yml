@@ -27,7 +27,7 @@ jobs:
           path: |
             .cache/oracle
             .cache/released
-          key: programs-${{ hashFiles('scripts/oracle', 'scripts/released', 'tests/oracle/*/go.sum') }}
+          key: programs-${{ hashFiles('scripts/oracle', 'scripts/fetch/released', 'tests/oracle/*/go.sum') }}
           restore-keys: programs-
       # The limit allows 90 minutes for the build, and an hour for the last test.
       - run: .ci/hosted scripts/soak --minutes 180 --shard ${{ matrix.shard }}/${{ strategy.job-total }}

@@ -45,7 +45,7 @@ pub(crate) struct Protection {
     /// Size of each machine's disk [default: 2000, plus 30 times the values].
     #[arg(long, value_name = "MB", requires = "megabytes")]
     disk: Option<u64>,
-    /// Also keep encrypted backups in a mock S3 server. Run scripts/clients first.
+    /// Also keep encrypted backups in a mock S3 server. Run scripts/fetch/clients first.
     #[arg(long, requires = "megabytes")]
     bucket: bool,
 }

@@ -1,6 +1,6 @@
 //! The one table of the conditions that keep an operation from starting. Pure.
 //!
-//! docs/reference/concurrency.md shows the table, and a test keeps it current.
+//! docs/changes/concurrency.md shows the table, and a test keeps it current.
 
 use control::{ControlState, GoalOutcome};
 use spec::Goal;
@@ -202,9 +202,7 @@ mod tests {
             (conditions.map(|(_, name)| name).join(" | "), "---|".repeat(conditions.len()));
         let table = format!("| Operation | {names} |\n|---|{rule}\n{}", rows.concat());
         assert!(
-            std::fs::read_to_string("../../docs/reference/concurrency.md")
-                .unwrap()
-                .contains(&table),
+            std::fs::read_to_string("../../docs/changes/concurrency.md").unwrap().contains(&table),
             "{table}"
         );
     }

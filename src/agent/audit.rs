@@ -1,5 +1,5 @@
 //! The audit log: its records, its files, and the queue between them. `api::audit` decides what an
-//! agent records. See docs/guides/monitor/audit.md.
+//! agent records. See docs/access/audit.md.
 
 pub mod files;
 pub(crate) mod queue;

@@ -21,7 +21,7 @@ pub enum AgentError {
     Control(#[from] ControlError),
     #[error("no interface of this host has {}. To listen on all addresses, set `listen = \
          \"0.0.0.0:{}\"` in agent.toml; other agents still connect to `host`. If the \
-         address has changed, see docs/guides/change/addresses.md", address.ip(), address.port())]
+         address has changed, see docs/changes/addresses.md", address.ip(), address.port())]
     NoSuchAddress { address: SocketAddr },
     /// The agent port cannot be served.
     #[error("cannot listen on {address}")]

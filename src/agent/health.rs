@@ -94,8 +94,7 @@ fn rejected(evidence: &Evidence<'_>, voters: &[String], node: &str) -> Option<Pr
     });
     let links = links.collect::<Option<Vec<_>>>()?;
     let text = format!("TLS fails between it and every other voter: {}", links.first()?.error);
-    let remedy =
-        "renew or correct the peer certificates or their CA (docs/guides/change/certificates.md)";
+    let remedy = "renew or correct the peer certificates or their CA (docs/access/certificates.md)";
     Some(Problem::of_node(ProblemCode::CertificateRejected, node, text).advising(remedy))
 }
 

@@ -29,7 +29,7 @@ use crate::{
 /// A member is unhealthy when it is more than this many entries behind the most advanced one.
 const LAG_MAX: u64 = 1000;
 const ON_RECORD: &str = "that host still has the record of an earlier member of this node; move it aside \
-     (docs/guides/change/addresses.md)";
+     (docs/changes/addresses.md)";
 
 /// A spec that is not committed yet, for hosts to evaluate.
 #[derive(Debug, Clone, Copy)]

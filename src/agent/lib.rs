@@ -4,7 +4,7 @@
 //! performs the tasks for its own nodes through crate `host`. An embedded agent is a group of one.
 //! Stopping an agent never stops a node (R10, R14).
 //!
-//! [`run()`] is the entry point. It builds the shared `Cluster` and spawns these tasks:
+//! [`run()`] is the entry point. It builds the shared `AgentContext` and spawns these tasks:
 //!
 //! - `api` serves gRPC on a unix socket and on the agent port, and serves metrics.
 //! - `reconcile` is the only task that executes plans, through `execute`. It also drives `recovery`.
@@ -87,7 +87,6 @@ pub use status::{
     Advice, DrainReport, StatusReport,
     client_certificates::ClientCertificateReport,
     client_ports::is_loopback,
-    layout,
     members::clear_stale_leaders,
     table::{StatusView, status_table},
     warnings::warnings_from_api,

@@ -81,9 +81,7 @@ impl Missing {
                 "Run `etcd-manager apply` on a workstation, in a clone with `--offline-key FILE`"
                     .to_owned(),
             ),
-            Self::Renewal => {
-                Some("Turn on renewal (docs/guides/change/certificates.md)".to_owned())
-            }
+            Self::Renewal => Some("Turn on renewal (docs/access/certificates.md)".to_owned()),
             Self::Secret(path) => Some(format!(
                 "Copy it from a host to pki/host-files{} on a workstation, and run `etcd-manager apply`, in a clone with `--offline-key FILE`",
                 path.display()

@@ -1,4 +1,4 @@
-//! The output of `status`: a stable JSON document (docs/reference/status-json.md), and its rendering as a
+//! The output of `status`: a stable JSON document (docs/monitoring/status-json.md), and its rendering as a
 //! table. Fields that end in `_ms` are Unix times in milliseconds unless noted otherwise.
 
 mod accounts;
@@ -12,7 +12,6 @@ mod drain;
 mod evaluate;
 mod facts;
 pub(crate) mod gather;
-pub mod layout;
 mod legacy;
 mod manual_restore;
 pub(crate) mod members;

@@ -6,11 +6,13 @@
 
 mod backoff;
 pub mod certificates;
+pub mod cipher_suites;
 mod clock;
 mod error;
 pub mod flags;
 mod hex;
 mod ids;
+pub mod layout;
 pub mod limits;
 pub mod metrics;
 pub mod shell;

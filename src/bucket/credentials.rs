@@ -87,13 +87,13 @@ pub enum ConfigError {
     )]
     UnsupportedSetting { location: String, name: String },
     #[error(
-        "{location} has an unknown setting; correct or remove it (docs/guides/backup/object-stores.md)"
+        "{location} has an unknown setting; correct or remove it (docs/backups/object-stores.md)"
     )]
     UnknownSetting { location: String },
     #[error("{origin}: {name}: {reason}")]
     InvalidSetting { origin: String, name: String, reason: String },
     #[error(
-        "{origin} has no credentials for this store; set {usual} (docs/guides/backup/object-stores.md)"
+        "{origin} has no credentials for this store; set {usual} (docs/backups/object-stores.md)"
     )]
     NoCredentials { origin: String, usual: &'static str },
     /// The client library rejected the settings.

@@ -23,7 +23,7 @@ impl Caveat {
     /// A line for a plan.
     #[must_use]
     pub fn note(self, url: &StoreUrl) -> String {
-        format!("note: {url}: {self} (docs/guides/backup/object-stores.md)\n")
+        format!("note: {url}: {self} (docs/backups/object-stores.md)\n")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The top level of the command line. docs/reference/cli.md is generated from the help; run the tests with
+//! The top level of the command line. docs/commands/cli.md is generated from the help; run the tests with
 //! `UPDATE_EXPECT=1` to refresh it.
 
 mod examples;

@@ -72,13 +72,13 @@ pub(crate) enum Command {
     ///
     /// The cluster is added to your contexts file, and becomes the current context.
     ///
-    /// See docs/handbook/three-hosts.md, or docs/start/first-cluster.md for a trial on one machine.
+    /// See docs/handbook/three-hosts.md, or docs/handbook/first-cluster.md for a trial on one machine.
     Init(init::Init),
     /// Prepare this machine as a host of a cluster, using a join token
     ///
     /// Creates the nodes' user, writes agent.toml and starts the service. The agent then waits until
     /// `apply` on the workstation enrols it. It is safe to run this again. See
-    /// docs/guides/setup/join.md.
+    /// docs/hosts/join.md.
     Join(join::Join),
     /// Print a new join token for a host
     ///
@@ -92,18 +92,18 @@ pub(crate) enum Command {
     ///
     /// Data, membership and processes are not changed. An init script or unit that starts etcd at
     /// boot is changed to start the agent instead, and a copy of the original is kept. See
-    /// docs/guides/setup/adopt.md.
+    /// docs/start/adopt.md.
     Adopt(adopt::Adopt),
     /// Move the data of a cluster that cannot be adopted into a new cluster
     ///
     /// Only reads from the source. Copies a snapshot and follows later changes. The new cluster opens
     /// once you confirm that writers are stopped, and the source no longer changes. Run the same
-    /// command to resume after an interruption. See docs/guides/setup/migrate.md.
+    /// command to resume after an interruption. See docs/start/migrate.md.
     Migrate(migrate::Migrate),
     /// Copy the API v2 keys into v3, and optionally delete them
     ///
     /// Includes hidden keys, and turns TTLs into leases. An existing v3 key that differs stops the
-    /// copy. The command can be repeated at any time. See docs/guides/setup/migrate-v2.md.
+    /// copy. The command can be repeated at any time. See docs/start/migrate-v2.md.
     #[command(name = "migrate-v2")]
     MigrateV2(migrate_v2::MigrateV2),
     /// Show the steps that `apply` would take, without changing anything
@@ -117,40 +117,40 @@ pub(crate) enum Command {
     /// Change the applied spec in an editor, review the plan and apply it
     ///
     /// Uses $VISUAL, else $EDITOR, else vi. An edit that is not applied is kept in a file. See
-    /// docs/guides/change/daily.md.
+    /// docs/commands/confirmations.md.
     Edit(edit::Edit),
     /// Show members, roles and health
     Status(status::Status),
     /// Show a live, full-screen view of health, activity, load and backups
     ///
     /// Keys open a member's log, the plan and the events; press ? for a list. Nothing is changed.
-    /// `status --watch` is the plain-text equivalent. See docs/guides/monitor/top.md.
+    /// `status --watch` is the plain-text equivalent. See docs/monitoring/top.md.
     Top(top::Top),
     /// Serve a read-only web page with health, charts, restorable points and events
     ///
     /// Listens on 127.0.0.1 and prints a URL with a random token. The page shows what your
-    /// credentials can read, so keep the URL private. See docs/guides/monitor/dashboard.md.
+    /// credentials can read, so keep the URL private. See docs/monitoring/dashboard.md.
     Dashboard(dashboard::Dashboard),
     /// List clients by user and address, the busiest first
     ///
     /// Shows their connections, watches, requests and bytes; with stock etcd, only connections. Exits
-    /// with status 4 if the list is incomplete. See docs/guides/monitor/clients.md.
+    /// with status 4 if the list is incomplete. See docs/monitoring/clients.md.
     Clients(clients::Clients),
     /// Check ports, clocks, disks, permissions, certificates, backups and settings
     ///
     /// Checks every host of the cluster, and prints a remedy for each finding. Works without a
     /// quorum, before the first apply, and on this host without an agent. Exits with status 1 if a
-    /// check finds a problem. See docs/guides/repair/doctor.md.
+    /// check finds a problem. See docs/operations/doctor.md.
     Doctor(doctor::Doctor),
     /// Write an archive of status, checks, events, logs and configuration for a bug report
     ///
     /// Keys, passwords, credentials and stored values are left out. An existing file is never
-    /// overwritten. See docs/guides/repair/doctor.md.
+    /// overwritten. See docs/operations/doctor.md.
     SupportBundle(support_bundle::SupportBundle),
     /// Save the addresses and credentials of clusters, and switch between them
     ///
     /// With a context, commands need no spec file and no certificate options. See
-    /// docs/guides/setup/contexts.md.
+    /// docs/commands/contexts.md.
     Context(context::ContextCommand),
     /// Print a node's environment variables
     Env(env::Env),
@@ -210,7 +210,7 @@ pub(crate) enum Command {
     ///
     /// Write the new addresses into the spec first. Reaches every host over SSH, issues certificates
     /// and keeps the data. Refused while an old address answers. Run the same command to resume after
-    /// an interruption. See docs/guides/change/addresses.md.
+    /// an interruption. See docs/changes/addresses.md.
     Readdress(readdress::Readdress),
     /// Stop all nodes permanently and archive their data
     ///
@@ -225,7 +225,7 @@ pub(crate) enum Command {
     /// Remove the programs, service and keys from hosts that have left their cluster
     ///
     /// Refuses a host that is still a member. Lists its steps and asks for confirmation. Data,
-    /// archives and backups are kept. See docs/guides/setup/ssh.md.
+    /// archives and backups are kept. See docs/hosts/ssh.md.
     Uninstall(uninstall::Uninstall),
     /// Recover from permanent loss of quorum
     ///

@@ -108,7 +108,7 @@ impl Convert for AgentArgs {
 /// The client's credentials for agents that use TLS, or the context that supplies them.
 #[derive(Debug, Args)]
 pub(crate) struct TlsArgs {
-    /// Use this cluster's saved addresses and credentials (docs/guides/setup/contexts.md)
+    /// Use this cluster's saved addresses and credentials (docs/commands/contexts.md)
     #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
     #[arg(help_heading = CONNECTION)]
     context: Option<String>,
@@ -150,7 +150,7 @@ impl Convert for TlsArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SshArgs {
     /// Check and set up the hosts over SSH, as root or as a user who may use sudo
-    /// (docs/guides/setup/ssh.md)
+    /// (docs/hosts/ssh.md)
     #[arg(long, value_name = "USER", value_parser = user_name)]
     ssh: Option<String>,
     /// Directory with the etcd-manager and etcd-node to install. Repeat it for other architectures

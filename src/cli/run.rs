@@ -23,7 +23,7 @@ use crate::{
     ui::{Ui, UiOptions},
 };
 
-/// Runs one command; returns its exit code (docs/reference/exit-codes.md).
+/// Runs one command; returns its exit code (docs/commands/exit-codes.md).
 // Not generic: the whole manager would then be compiled in the calling crate, at its optimisation level.
 pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
     if arguments.get(1).is_some_and(|first| first == "shim") {

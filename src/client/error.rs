@@ -51,7 +51,7 @@ pub enum ClientError {
     #[error(
         "authentication is enabled, but the manager has no user. Set `user` and `password-file` \
          under [auth] in the spec, or use a client certificate whose common name is an etcd user \
-         (docs/guides/setup/authentication.md)"
+         (docs/access/authentication.md)"
     )]
     NoUser,
     /// The member rejected the user name or password.
@@ -71,7 +71,7 @@ pub enum ClientError {
     /// The user lacks the `root` role.
     #[error(
         "authentication is enabled, but {} lacks the role `root`. Grant it with `etcdctl user \
-         grant-role`, or configure another user (docs/guides/setup/authentication.md)",
+         grant-role`, or configure another user (docs/access/authentication.md)",
         .user.as_ref().map_or_else(
             || "the user in the manager's certificate".to_owned(),
             |user| format!("the manager's user {user:?}"),

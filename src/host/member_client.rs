@@ -160,7 +160,7 @@ pub(crate) fn explain_refusal(refusal: &ClientError, launch: &Launch) -> String 
         && let Some(leaf) = chain.first()
     {
         return format!(
-            "authentication is enabled, but the user {:?} in the manager's certificate does not exist or lacks the role `root`. Grant that role, or name another user under [auth] (docs/guides/setup/authentication.md)",
+            "authentication is enabled, but the user {:?} in the manager's certificate does not exist or lacks the role `root`. Grant that role, or name another user under [auth] (docs/access/authentication.md)",
             leaf.common_name
         );
     }

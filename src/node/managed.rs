@@ -49,7 +49,7 @@ pub enum Forbidden {
 }
 
 impl Forbidden {
-    /// Returns the error code, which has a page in docs/reference/errors.
+    /// Returns the error code, which has a page in docs/errors.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {

@@ -324,7 +324,7 @@ impl BackupSetup {
             (true, true) => (", and credentials that can read it", ""),
             (true, false) => (
                 ", and credentials that can read it",
-                "Without --credentials-file, each agent needs the store's credentials in its environment.\nTo use an instance role, pass `backup setup` a --credentials-file with AWS_INSTANCE_CREDENTIALS=true and AWS_REGION (for other clouds, see docs/guides/backup/object-stores.md).\n",
+                "Without --credentials-file, each agent needs the store's credentials in its environment.\nTo use an instance role, pass `backup setup` a --credentials-file with AWS_INSTANCE_CREDENTIALS=true and AWS_REGION (for other clouds, see docs/backups/object-stores.md).\n",
             ),
             (false, _) => ("", "Every host must mount that directory from another machine.\n"),
         };

@@ -1,6 +1,6 @@
 //! Finds an agent, or starts one in the background. The cluster is selected by the options, else by
 //! the spec file, else by this host's agent, else by the current context. See
-//! docs/guides/setup/contexts.md.
+//! docs/commands/contexts.md.
 
 mod address;
 mod ask;

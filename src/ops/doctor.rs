@@ -188,7 +188,7 @@ fn of_cluster(survey: &Survey<'_>) -> Vec<Finding> {
     };
     let reported = survey.status.as_ref().is_ok_and(|it| it.backup.is_some() && !it.removed);
     if spec.backup.is_none() {
-        let remedy = "add a `[backup]` section to the spec (docs/reference/backups.md)";
+        let remedy = "add a `[backup]` section to the spec (docs/backups/reference.md)";
         findings.push(Finding::warning(Check::Backups, "the cluster has no backups", remedy));
     } else if !reported {
         let text = "no agent reported the state of the backups and their destinations";

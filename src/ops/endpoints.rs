@@ -81,7 +81,7 @@ impl OptionNames {
 /// Describes an error of a command that was given `--endpoints`.
 pub(crate) fn describe(error: &ClientError) -> String {
     let text = login_problem(error).unwrap_or_else(|| error.to_string());
-    agent::layout::printable(&text)
+    base::layout::printable(&text)
 }
 
 /// The cause and the next step if etcd rejected the caller. It is the same for every member.

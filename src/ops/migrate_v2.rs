@@ -33,7 +33,7 @@ use crate::{
 };
 
 const INTERRUPTED: &str = "interrupted. Run the same command to resume";
-const HAS_USERS: &str = "warning: the cluster has v2 users or roles. They are neither copied nor deleted, and they stop an upgrade to 3.6. See \"API v2 data\" in docs/guides/change/upgrades.md";
+const HAS_USERS: &str = "warning: the cluster has v2 users or roles. They are neither copied nor deleted, and they stop an upgrade to 3.6. See \"API v2 data\" in docs/changes/upgrades.md";
 const NEXT_STEPS: &str = "To upgrade to 3.6, first remove `enable-v2` from the spec and apply it";
 
 /// The settings of a migration from API v2 to v3.
@@ -277,7 +277,7 @@ impl Job<'_> {
 
     async fn deleter(&self) -> Result<Deleter, Failure> {
         if self.cluster.spec.backup.is_none() {
-            let text = "--delete takes a backup first, but the spec has no `[backup]` section; nothing was changed. Add one and apply it (docs/guides/backup/destinations.md)";
+            let text = "--delete takes a backup first, but the spec has no `[backup]` section; nothing was changed. Add one and apply it (docs/backups/destinations.md)";
             return Err(Failure::new(REFUSED, text));
         }
         Deleter::connect(self.cluster.clone(), self.environment).await
@@ -352,7 +352,7 @@ impl Job<'_> {
         deleter.served().await?.iter().for_each(|name| remaining.add(name.as_bytes()));
         if remaining.count > 0 {
             return Err(Failure::failed(format!(
-                "the cluster still serves {} in v2. Backup {backup} holds the keys that this run deleted. Stop the v2 clients and run the same command. If it finds no v2 keys, see \"Names that are not UTF-8\" in docs/guides/setup/migrate-v2.md",
+                "the cluster still serves {} in v2. Backup {backup} holds the keys that this run deleted. Stop the v2 clients and run the same command. If it finds no v2 keys, see \"Names that are not UTF-8\" in docs/start/migrate-v2.md",
                 listed(remaining)
             )));
         }

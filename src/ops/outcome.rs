@@ -1,4 +1,4 @@
-//! Exit statuses, which never change. A test checks docs/reference/exit-codes.md against this table.
+//! Exit statuses, which never change. A test checks docs/commands/exit-codes.md against this table.
 
 use pki::store::PkiError;
 use wire::agentpb::progress;
@@ -139,10 +139,10 @@ mod tests {
 
     #[test]
     fn every_exit_code_is_documented() {
-        let page = &std::fs::read_to_string("../../docs/reference/exit-codes.md").unwrap();
+        let page = &std::fs::read_to_string("../../docs/commands/exit-codes.md").unwrap();
         for (code, meaning) in exit_codes() {
             let row = format!("| {code} | {meaning} |");
-            assert!(page.contains(&row), "docs/reference/exit-codes.md lacks: {row}");
+            assert!(page.contains(&row), "docs/commands/exit-codes.md lacks: {row}");
         }
         let (_, section) = page.split_once("\n## etcd-manager\n").unwrap();
         let section = section.split("\n## ").next().unwrap();

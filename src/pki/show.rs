@@ -212,5 +212,5 @@ fn outdated(certificate: &Certificate) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/reference/earlier-builds.md"))
+    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/guarantees/earlier-builds.md"))
 }

@@ -35,8 +35,7 @@ pub const PEOPLE: &str = "people";
 pub const ISSUERS: &str = "issuers";
 /// Holds replaced CAs and orphaned keys.
 const ARCHIVE: &str = "archive";
-pub const REPLACE_EXPIRED_CA: &str =
-    "follow docs/guides/change/certificates.md#replace-an-expired-ca";
+pub const REPLACE_EXPIRED_CA: &str = "follow docs/access/certificates.md#replace-an-expired-ca";
 
 /// The PKI directory, locked by this process.
 pub struct Store {

@@ -1,4 +1,4 @@
-//! The releases of stock etcd with known faults of data or access. docs/reference/etcd-faults.md has
+//! The releases of stock etcd with known faults of data or access. docs/guarantees/etcd-faults.md has
 //! the sources. Distributions backport fixes, so a match is never a reason to refuse anything.
 
 use std::{collections::BTreeMap, fmt};
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_same_table() {
-        let page = std::fs::read_to_string("../../docs/reference/etcd-faults.md").unwrap();
+        let page = std::fs::read_to_string("../../docs/guarantees/etcd-faults.md").unwrap();
         assert!(page.contains(AS_OF));
         for Fault { source, since, fixed, .. } in FAULTS {
             let fixed =

@@ -91,7 +91,7 @@ pub(crate) fn irreversible(
     found.extend(ended.map(|(release, _)| {
         Risk::irreversible(format!(
             "ends the way back to etcd-manager {release}, which cannot read a new key of this spec \
-             (docs/reference/earlier-builds.md)"
+             (docs/guarantees/earlier-builds.md)"
         ))
     }));
     found

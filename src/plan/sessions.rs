@@ -32,7 +32,7 @@ pub fn lost_logins(plan: &Plan, observation: &Observation) -> Option<String> {
             && plan.steps.iter().any(|step| step.action.restarted() == Some(node.name.as_str()))
     })?;
     Some(format!(
-        "note: clients that use a password must log in again on {names}, because stock etcd keeps no tokens across a restart (docs/guides/setup/authentication.md)\n"
+        "note: clients that use a password must log in again on {names}, because stock etcd keeps no tokens across a restart (docs/access/authentication.md)\n"
     ))
 }
 

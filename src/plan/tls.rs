@@ -15,7 +15,7 @@ use crate::{
 const PEER_TLS: [&str; 2] = ["peer-cert-file", "peer-auto-tls"];
 /// Only `[tls]` sets this flag.
 const CLIENT_TLS: &str = "cert-file";
-const GUIDE: &str = "docs/guides/change/tls.md";
+const GUIDE: &str = "docs/access/tls.md";
 
 impl NodeObservation {
     /// The value of a flag that is set in the running process.

@@ -12,7 +12,7 @@ const ERRORS_MAX: usize = 200;
 
 macro_rules! codes {
     ($($name:ident = $text:literal),* $(,)?) => {
-        /// A stable error code. Each has a page in docs/reference/errors.
+        /// A stable error code. Each has a page in docs/errors.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
             $(#[doc = $text] $name,)*

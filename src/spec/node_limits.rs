@@ -2,6 +2,7 @@
 //! stored spec is not checked.
 
 use base::{
+    cipher_suites::{LEGACY_SUITES, MODERN_SUITES, TLS_13_SUITES},
     flags::parse_bool,
     versions::{NodeVersion, Program},
 };
@@ -13,38 +14,6 @@ use crate::{
     raw::Section,
 };
 
-/// The TLS 1.2 suites that both etcd and `etcd-node` offer.
-const MODERN_SUITES: &[&str] = &[
-    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
-];
-/// The suites that only etcd offers. `etcd-node` skips them.
-const LEGACY_SUITES: &[&str] = &[
-    "TLS_RSA_WITH_RC4_128_SHA",
-    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
-    "TLS_RSA_WITH_AES_128_CBC_SHA",
-    "TLS_RSA_WITH_AES_256_CBC_SHA",
-    "TLS_RSA_WITH_AES_128_CBC_SHA256",
-    "TLS_RSA_WITH_AES_128_GCM_SHA256",
-    "TLS_RSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
-    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
-    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
-    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
-    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
-    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
-    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
-    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
-    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
-];
-const TLS_13_SUITES: &[&str] =
-    &["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 const OR_STOCK: &str = "or set `binary` to the path of a stock etcd";
 
 /// Whether the node is an `etcd-node` with `enable-v2`, which builds before entry version 14 refuse.
@@ -179,14 +148,6 @@ mod tests {
         );
         assert_eq!(warnings("managed", &MODERN_SUITES[..2]), 0);
         assert_eq!(warnings("off", &MODERN_SUITES[..1]), 0);
-    }
-
-    /// This crate may not import `tls`, so the names are compared with its source.
-    #[test]
-    fn the_suites_are_those_that_the_node_knows() {
-        let texts = include_str!("../tls/provider.rs").split('"');
-        let known: Vec<&str> = texts.filter(|text| text.starts_with("TLS_")).collect();
-        assert_eq!(known, [MODERN_SUITES, LEGACY_SUITES, TLS_13_SUITES].concat());
     }
 
     #[test]

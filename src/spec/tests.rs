@@ -66,7 +66,7 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
     let all: BTreeSet<Code> = Code::ALL.iter().copied().collect();
     assert_eq!(seen, all);
     for code in all {
-        let page = root().join(format!("docs/reference/errors/{code}.md"));
+        let page = root().join(format!("docs/errors/{code}.md"));
         let text = std::fs::read_to_string(&page).unwrap_or_default();
         assert!(text.starts_with(&format!("# {code}")), "{} is missing", page.display());
     }

@@ -120,7 +120,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         remedy: "check `binary` and `user` in the spec",
         matches: |facts| facts.spawn_error.is_some(),
     },
-    // Exit statuses that only etcd-node uses (docs/reference/exit-codes.md).
+    // Exit statuses that only etcd-node uses (docs/commands/exit-codes.md).
     Row {
         cause: Cause::Fenced,
         action: ExitAction::StayDown,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::cipher_suites::{LEGACY_SUITES, MODERN_SUITES, TLS_13_SUITES};
 use rustls::{
     CipherSuite, NamedGroup, SupportedProtocolVersion,
     crypto::{CryptoProvider, aws_lc_rs},
@@ -13,62 +14,6 @@ use crate::{
     settings::{Suites, Version},
 };
 
-/// The supported TLS 1.2 suites, by their Go and IANA names. As in Go, TLS 1.3 suites are not
-/// configurable.
-const OFFERED: &[(&str, CipherSuite)] = &[
-    ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-    ),
-    ("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-];
-
-/// Suites that Go knows (`CipherSuites` and `InsecureCipherSuites` in crypto/tls) but rustls does
-/// not support.
-const NOT_OFFERED: &[&str] = &[
-    "TLS_RSA_WITH_RC4_128_SHA",
-    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
-    "TLS_RSA_WITH_AES_128_CBC_SHA",
-    "TLS_RSA_WITH_AES_256_CBC_SHA",
-    "TLS_RSA_WITH_AES_128_CBC_SHA256",
-    "TLS_RSA_WITH_AES_128_GCM_SHA256",
-    "TLS_RSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
-    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
-    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
-    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
-    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
-    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
-    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
-    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
-    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
-];
-
-/// The TLS 1.3 suites, which are always enabled with that version.
-const OF_TLS_13: &[&str] =
-    &["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
-
 impl Suites {
     /// Parses `--cipher-suites`, in order of preference. An empty list enables all suites.
     ///
@@ -78,11 +23,11 @@ impl Suites {
     pub fn parse(names: &[String]) -> Result<Self, TlsError> {
         let mut suites = Self::default();
         for name in names {
-            if let Some((_, suite)) = OFFERED.iter().find(|(known, _)| known == name) {
-                suites.chosen.push(*suite);
-            } else if NOT_OFFERED.contains(&name.as_str()) {
+            if let Some(suite) = modern_suite(name) {
+                suites.chosen.push(suite);
+            } else if LEGACY_SUITES.contains(&name.as_str()) {
                 suites.left_out.push(name.clone());
-            } else if !OF_TLS_13.contains(&name.as_str()) {
+            } else if !TLS_13_SUITES.contains(&name.as_str()) {
                 return Err(TlsError::Settings(format!("unexpected TLS cipher suite {name:?}")));
             }
         }
@@ -95,6 +40,17 @@ impl Suites {
         }
         Ok(suites)
     }
+}
+
+/// Finds a supported TLS 1.2 suite. As in Go, TLS 1.3 suites are not configurable.
+fn modern_suite(name: &str) -> Option<CipherSuite> {
+    if !MODERN_SUITES.contains(&name) {
+        return None;
+    }
+    // Go also accepts the ChaCha20 suites without the name of their hash.
+    let iana = if name.ends_with("_POLY1305") { format!("{name}_SHA256") } else { name.to_owned() };
+    let mut all = aws_lc_rs::ALL_CIPHER_SUITES.iter().map(rustls::SupportedCipherSuite::suite);
+    all.find(|suite| suite.as_str() == Some(&iana))
 }
 
 /// Returns a provider restricted to `suites`, or with all suites if none were chosen.
@@ -131,5 +87,18 @@ pub fn versions(
         (Version::Tls13, Some(Version::Tls12)) => Err(TlsError::Settings(
             "min version (TLS1.3) is greater than max version (TLS1.2)".to_owned(),
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_modern_suite_is_offered() {
+        for name in MODERN_SUITES {
+            assert!(modern_suite(name).is_some(), "{name}");
+        }
+        assert_eq!(modern_suite(TLS_13_SUITES[0]), None);
     }
 }

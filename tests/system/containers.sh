@@ -117,7 +117,7 @@ firewall() {
         ip netns exec "$switch-$1" nft -f - || failed "nft"
 }
 
-[ -d "$root" ] || { echo "$root is missing: run scripts/ssh-hosts" >&2; exit 1; }
+[ -d "$root" ] || { echo "$root is missing: run scripts/fetch/ssh-hosts" >&2; exit 1; }
 mount -t tmpfs -o size=8g tmpfs "$work" || exit 1
 : >"$work/output"
 # Every container has this directory as /mnt/nas.

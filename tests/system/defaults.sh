@@ -36,7 +36,7 @@ inside sh -c 'ulimit -l unlimited' 2>/dev/null || { locker=root; echo "NOT TESTE
 [ "$(inside systemctl show -p LimitMEMLOCK --value etcd-manager)" = infinity ] || failed "the unit limits locked memory"
 # The manual's way for a hook to leave the sandbox.
 mkdir "$work/root$etc/hooks"
-sed -n '/^#!\/bin\/sh/,/^```/{/```/!p}' "$here/../../docs/guides/setup/service.md" >"$work/root$etc/hooks/before"
+sed -n '/^#!\/bin\/sh/,/^```/{/```/!p}' "$here/../../docs/hosts/service.md" >"$work/root$etc/hooks/before"
 printf '#!/bin/sh\necho "$ETCD_MANAGER_CLUSTER" >/etc/hooked\n' >"$work/root/usr/local/sbin/my-hook"
 run chmod +x $etc/hooks/before /usr/local/sbin/my-hook
 cat >"$work/root$etc/cluster.toml" <<END

@@ -68,7 +68,7 @@ seen "the service describes the adopted process" reports etcd "runs (pid $before
 sed -i '/^binary/d' "$work/root$spec"
 run etcd-manager apply $spec
 before=$(nodes); [ -n "$before" ] || failed "the switch"
-run sh -ec "$(grep -o 'rpm -e [^`]*' "$here/../../docs/guides/setup/distribution-package.md")"
+run sh -ec "$(grep -o 'rpm -e [^`]*' "$here/../../docs/start/distribution-package.md")"
 { same && has_key && [ ! -e "$work/root/usr/bin/etcd" ]; } || failed "the removal"
 run systemctl reenable etcd
 # The unit has been running since before the adoption.

@@ -26,7 +26,7 @@ scenario_adopt() {
     sed -i '/^binary/d; /^logger/d' "$work/root$spec"
     manager apply $spec
     before=$(nodes); [ -n "$before" ] || failed "the switch"
-    run sh -ec "$(sed -n '/```sh/,/```/{/```/!p}' "$here/../../docs/guides/setup/distribution-package.md")"
+    run sh -ec "$(sed -n '/```sh/,/```/{/```/!p}' "$here/../../docs/start/distribution-package.md")"
     if [ ! -e "$root/etc/inittab" ]; then
         run systemctl reenable etcd
         ! inside find /etc/systemd/system -name 'etcd*' -xtype l | grep . || failed "links to the purged unit remain"

@@ -2,7 +2,7 @@
 # Tests a cluster from `init --auth` in a qemu guest with Debian 13, its kernel and cgroup v2. The guest is 10.0.0.1 in the
 # network of containers.sh. It is the only member, so no other host can make up for a write that it loses.
 #
-# Usage, as root, after `scripts/platforms guest`: guest.sh FILE_SYSTEM PROGRAMS ETCD
+# Usage, as root, after `scripts/fetch/platforms guest`: guest.sh FILE_SYSTEM PROGRAMS ETCD
 #
 # FILE_SYSTEM is ext4 or xfs, and holds the data, the agent's state and the backups. PROGRAMS is the directory of our three
 # programs, and ETCD that of a stock etcdctl.
@@ -28,7 +28,7 @@ passed() { echo "ok after $SECONDS s: $*"; }
 
 create_disks() {
     local system=$work/system
-    cp -a "$tree" "$system" || failed "run scripts/platforms guest"
+    cp -a "$tree" "$system" || failed "run scripts/fetch/platforms guest"
     echo '127.0.0.1 localhost guest' >"$system/etc/hosts"; echo guest >"$system/etc/hostname"
     tr -d - </proc/sys/kernel/random/uuid >"$system/etc/machine-id"
     printf '[Match]\nType=ether\n[Network]\nAddress=10.0.0.1/24\nLinkLocalAddressing=no\n' >"$system/etc/systemd/network/test.network"

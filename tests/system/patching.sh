@@ -1,5 +1,5 @@
 #!/bin/bash
-# Tests the recipes of docs/guides/change/automated-patching.md with real reboots, in the containers of containers.sh.
+# Tests the recipes of docs/changes/automated-patching.md with real reboots, in the containers of containers.sh.
 #
 # Usage, as root: patching.sh SCENARIO PROGRAMS ETCD [LAYER]
 #
@@ -8,7 +8,7 @@
 # there, unpacked with their dependencies.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") layer=${4:-}
-page=$(dirname "$0")/../../docs/guides/change/automated-patching.md
+page=$(dirname "$0")/../../docs/changes/automated-patching.md
 # shellcheck source=tests/system/containers.sh
 . "$(dirname "$0")/containers.sh"
 root=${layer:+$layer:}$root

@@ -1,4 +1,4 @@
-// Lints for the dashboard's page and its test driver. Run them with `scripts/web check`.
+// Lints for the dashboard's page and its test driver. Run them with `scripts/fetch/web check`.
 
 import js from "@eslint/js";
 import globals from "globals";

@@ -1,5 +1,5 @@
 //! The agent's metrics port: plain HTTP with `/metrics` for Prometheus and `/health`. See
-//! docs/reference/metrics.md.
+//! docs/monitoring/metrics.md.
 
 mod page;
 

@@ -1,7 +1,7 @@
 //! Records the writes between two backups. Every host records for itself, so the loss of one host leaves no gap on the others.
 //!
 //! This file decides where recording starts, and where it continues after a gap. [`recorder`] follows the cluster from there, [`auth`]
-//! polls access control, and [`triggers`] requests a backup when deltas are not enough. The design is in docs/reference/backups.md.
+//! polls access control, and [`triggers`] requests a backup when deltas are not enough. The design is in docs/backups/reference.md.
 
 mod audit;
 mod auth;

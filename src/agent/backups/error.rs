@@ -64,7 +64,7 @@ pub(crate) enum Refusal {
     #[error("no spec has been applied yet. Run `etcd-manager apply cluster.toml`")]
     NoSpec,
     #[error(
-        "the spec has no [backup] section. Add one that sets `to` to a backup directory, then run `etcd-manager apply` (docs/reference/backups.md)"
+        "the spec has no [backup] section. Add one that sets `to` to a backup directory, then run `etcd-manager apply` (docs/backups/reference.md)"
     )]
     NotConfigured,
     #[error("the cluster has not been created yet")]

@@ -217,7 +217,7 @@ fn problems(destination: &str, relatives: &Relatives, now: Instant) -> Vec<Probl
             Relative::Successor => (
                 ProblemCode::ClusterReplaced,
                 format!("a rebuild has replaced this cluster, according to {location}. Writes to this cluster do not reach the new one"),
-                "move the clients to the new cluster, then power off and wipe this cluster's hosts. To keep this one instead, see docs/guides/repair/rebuild.md",
+                "move the clients to the new cluster, then power off and wipe this cluster's hosts. To keep this one instead, see docs/operations/rebuild.md",
             ),
             Relative::Predecessor(files) if files.changed.is_some_and(is_recent) => (
                 ProblemCode::ReplacedClusterRuns,

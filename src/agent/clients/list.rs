@@ -1,4 +1,4 @@
-//! The document that `clients --output json` prints. See docs/guides/monitor/clients.md.
+//! The document that `clients --output json` prints. See docs/monitoring/clients.md.
 
 use serde::{Deserialize, Serialize};
 

@@ -60,7 +60,7 @@ pub(crate) fn issuer_warning(cluster: &AgentContext, spec: &ClusterSpec) -> Opti
         let advice = if can_upgrade(cluster, spec) || spec.pki.is_none() {
             "Run `etcd-manager pki rotate` on a workstation, and follow its instructions. If `offboard` has started the rotation, resume that command instead"
         } else {
-            "Finish it as docs/guides/change/certificates.md describes"
+            "Finish it as docs/access/certificates.md describes"
         };
         return Some(format!("{OLD_CA}. {advice}"));
     }

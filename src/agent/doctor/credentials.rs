@@ -11,7 +11,7 @@ use tls::{CertificateFiles, issuer};
 use super::{Check, ENROL, Finding, Subject};
 use crate::config_warnings::check_agent_file;
 
-const RENEW: &str = "renew or replace it as docs/guides/change/certificates.md describes";
+const RENEW: &str = "renew or replace it as docs/access/certificates.md describes";
 /// The advice at the end of the error for an expired certificate.
 const ISSUE_NEW: &str = ". Issue a new one";
 /// How long before their expiry the store credentials are reported.
@@ -63,7 +63,7 @@ fn issuer_key(subject: &Subject, dir: &Path, host: &str) -> Option<Finding> {
     } else {
         format!(
             "run `etcd-manager token {host}` on the workstation, `etcd-manager join --again` with \
-             that token on the host, then `etcd-manager apply` (docs/guides/setup/join.md)"
+             that token on the host, then `etcd-manager apply` (docs/hosts/join.md)"
         )
     };
     unreadable(subject, Check::Certificates, &key)
@@ -149,7 +149,7 @@ pub(super) fn backups(subject: &Subject) -> Vec<Finding> {
             Some(Finding::problem(
                 Check::Backups,
                 text,
-                "correct the credentials (docs/guides/backup/object-stores.md)",
+                "correct the credentials (docs/backups/object-stores.md)",
             ))
         }));
     }
@@ -168,13 +168,13 @@ fn store_warnings(subject: &Subject, file: &Path, selection: &Selection) -> Vec<
         findings.push(Finding::warning(
             Check::Backups,
             format!("{} has keys that no store uses: {}", file.display(), selection.unused.join(", ")),
-            "remove those sections, and replace their keys (docs/guides/backup/object-stores.md#remove-unused-profiles)",
+            "remove those sections, and replace their keys (docs/backups/object-stores.md#remove-unused-profiles)",
         ));
     }
     let soon = humantime::format_rfc3339_seconds(subject.clock.wall() + EXPIRY_NOTICE);
     let soon = Expiry::At(soon.to_string());
     if let Some(expiry) = selection.expiry().filter(|it| **it < soon) {
-        let remedy = "install long-lived credentials (docs/guides/backup/destinations.md#the-hosts-secrets), unless another program renews this file";
+        let remedy = "install long-lived credentials (docs/backups/destinations.md#the-hosts-secrets), unless another program renews this file";
         findings.push(Finding::warning(Check::Backups, expiry.warning(file), remedy));
     }
     findings
@@ -182,7 +182,7 @@ fn store_warnings(subject: &Subject, file: &Path, selection: &Selection) -> Vec<
 
 pub(super) fn passwords(subject: &Subject) -> Vec<Finding> {
     let files = subject.spec.iter().flat_map(|spec| spec.password_files().into_values());
-    let remedy = "if that is unintended, change the password (docs/guides/setup/authentication.md#invisible-characters-in-a-password)";
+    let remedy = "if that is unintended, change the password (docs/access/authentication.md#invisible-characters-in-a-password)";
     let warnings = files.filter_map(|file| host::password_warning(file));
     warnings.map(|text| Finding::warning(Check::Settings, text, remedy)).collect()
 }

@@ -1,4 +1,4 @@
-//! The result of one check (docs/guides/repair/doctor.md), and the findings that `status` implies. Pure.
+//! The result of one check (docs/operations/doctor.md), and the findings that `status` implies. Pure.
 
 use std::fmt::Display;
 

@@ -74,6 +74,6 @@ fn difference(outvoted: Option<&str>, comparison: &Comparison) -> Finding {
     Finding::problem(
         Check::Cluster,
         format!("{what} (revision {}: {})", comparison.revision, comparison.lines().join("; ")),
-        "`etcd-manager status` shows the next step once the agents have confirmed this (docs/guides/repair/corruption.md)",
+        "`etcd-manager status` shows the next step once the agents have confirmed this (docs/operations/corruption.md)",
     )
 }

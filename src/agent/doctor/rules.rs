@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use base::{MemberId, versions::Version};
+use base::{MemberId, layout::printable, versions::Version};
 use host::{
     MemberReport,
     problem::{Problem, ProblemCode},
@@ -14,7 +14,6 @@ use host::{
 use plan::known_faults;
 
 use super::metrics::{COMMIT_BOUND, Histogram, Metrics, ROUND_TRIP_BOUND, SYNC_BOUND};
-use crate::status::layout::printable;
 
 /// The time between two scrapes.
 pub const WINDOW: Duration = Duration::from_secs(3);
@@ -137,7 +136,7 @@ pub fn of_versions<'a>(stock: impl Iterator<Item = &'a MemberReport>) -> Vec<Pro
     let mut found = Vec::new();
     for (version, names) in names {
         let remedy = format!(
-            "upgrade {} to {} or later, unless your distributor has backported the fixes (docs/reference/etcd-faults.md, as of {})",
+            "upgrade {} to {} or later, unless your distributor has backported the fixes (docs/guarantees/etcd-faults.md, as of {})",
             names.join(", "),
             known_faults::first_sound(version),
             known_faults::AS_OF

@@ -31,7 +31,7 @@ pub(crate) enum ReformError {
     #[error("{0} is not lost: its agent is reachable")]
     AgentReachable(String),
     #[error(
-        "{host} is not lost: it responds at {address}. Start its agent. If it was reinstalled, follow docs/reference/recovery.md#if-most-hosts-were-reinstalled"
+        "{host} is not lost: it responds at {address}. Start its agent. If it was reinstalled, follow docs/operations/recovery.md#if-most-hosts-were-reinstalled"
     )]
     HostReachable { host: String, address: String },
     #[error("another agent has a newer control log; run the command there")]

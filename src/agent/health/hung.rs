@@ -37,7 +37,7 @@ pub(super) fn problem(
             "if that lasts, end the pause and run"
         } else if let Some(after) = spec.supervise.restart_hung_after.filter(|_| voters.len() > 2) {
             &format!(
-                "its agent restarts it after {} if the other hosts confirm the hang (docs/reference/health.md). Otherwise run",
+                "its agent restarts it after {} if the other hosts confirm the hang (docs/monitoring/health.md). Otherwise run",
                 humantime::format_duration(after)
             )
         } else {

@@ -1,5 +1,5 @@
 //! The leader agent compares the members' data, records a member that the majority outvotes, takes it out of service and clears
-//! the CORRUPT alarm. The reconcile loop replaces it. docs/guides/repair/corruption.md
+//! the CORRUPT alarm. The reconcile loop replaces it. docs/operations/corruption.md
 
 pub(crate) mod confirm;
 mod decide;
@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const UNEXPLAINED_PAUSE: Duration = Duration::from_secs(60 * 60);
 /// Between two starts without the initial check, which bypass the supervisor's back-off.
 const UNCHECKED_PAUSE: Duration = Duration::from_secs(10);
-const GUIDE: &str = "docs/guides/repair/corruption.md";
+const GUIDE: &str = "docs/operations/corruption.md";
 
 /// Why a step had no effect.
 #[derive(Debug, thiserror::Error)]

@@ -45,7 +45,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     let foreign: Vec<&str> = foreign.map(|voter| voter.node.as_str()).collect();
     if !foreign.is_empty() {
         return Some(format!(
-            "cannot restore {}: the host has lost its member record, so it cannot show that the old cluster stays stopped. Bring back the other hosts, or restore into a new cluster (docs/guides/backup/new-cluster.md)",
+            "cannot restore {}: the host has lost its member record, so it cannot show that the old cluster stays stopped. Bring back the other hosts, or restore into a new cluster (docs/backups/new-cluster.md)",
             foreign.join(", ")
         ));
     }

@@ -39,7 +39,7 @@ pub(crate) enum AdoptError {
     #[error(
         "cannot adopt: this agent manages cluster {0:?}, and each cluster needs its own agents. \
          Give the spec its own `dir` under [cluster] and, on several hosts, its own `port` under \
-         [agent] (docs/guides/setup/adopt.md)"
+         [agent] (docs/start/adopt.md)"
     )]
     OtherCluster(String),
     #[error("cluster changes are paused; run `etcd-manager resume` first")]

@@ -1,9 +1,10 @@
 //! The drain's part of the status: its holder, the warning when it lasts, and the next step. Pure.
 
+use base::layout::duration;
 use control::{Drain, DrainPhase};
 use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy, Subject};
 
-use crate::status::{DrainReport, StatusReport, layout::duration};
+use crate::status::{DrainReport, StatusReport};
 
 /// A drain that has lasted this many seconds may have been forgotten.
 const OVERDUE_SECONDS: u64 = 60 * 60;

@@ -78,7 +78,7 @@ pub(super) fn expired_certificate(report: &StatusReport) -> Option<Remedy> {
     let mut certificates = report.hosts.iter().flat_map(|host| &host.certificate);
     let file = &certificates.find(|it| it.days_left.is_some_and(|days| days < 0))?.file;
     let text = format!(
-        "replace the expired certificate in {file}; the unreachable hosts may be running. If the CA has expired, follow docs/guides/change/certificates.md#replace-an-expired-ca"
+        "replace the expired certificate in {file}; the unreachable hosts may be running. If the CA has expired, follow docs/access/certificates.md#replace-an-expired-ca"
     );
     report.agents_lack_quorum().then(|| Remedy::manual(text))
 }
@@ -93,7 +93,7 @@ fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
 
 pub(super) fn unless_lost(report: &StatusReport, lost: Vec<String>) -> Remedy {
     let first = lookup_remedy(report).unwrap_or_else(|| if report.agents_lack_quorum() {
-        "bring back or reconnect the unreachable hosts and start their agents. Reinstalled hosts need `control recover`; follow docs/reference/recovery.md#if-most-hosts-were-reinstalled"
+        "bring back or reconnect the unreachable hosts and start their agents. Reinstalled hosts need `control recover`; follow docs/operations/recovery.md#if-most-hosts-were-reinstalled"
     } else {
         "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host"
     });

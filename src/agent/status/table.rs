@@ -2,7 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use base::shown_bytes;
+use base::{
+    layout::{Page, Tone, WIDTH, duration, printable},
+    shown_bytes,
+};
 use host::{
     MemberReport,
     problem::{Problem, ProblemCode, Severity, capitalised},
@@ -10,9 +13,7 @@ use host::{
 
 use crate::status::{
     Advice, BackupReport, LEGACY_NO_QUORUM_NOTE, StatusReport, UnconfirmedRestartReport,
-    layout::{Page, Tone, WIDTH, duration, printable},
-    problems::host_of,
-    space::is_quota_full,
+    problems::host_of, space::is_quota_full,
 };
 
 /// The columns of the default layout. The last ones are dropped until the table fits.

@@ -193,20 +193,20 @@ fn fields(value: &serde_json::Value, into: &mut Vec<String>) {
 
 #[test]
 fn every_field_is_documented() {
-    let page = &std::fs::read_to_string("../../docs/reference/status-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../docs/monitoring/status-json.md").unwrap();
     let mut names = Vec::new();
     fields(&serde_json::to_value(report()).unwrap(), &mut names);
     for name in names {
         assert!(
             page.contains(&format!("`{name}`")),
-            "docs/reference/status-json.md lacks `{name}`"
+            "docs/monitoring/status-json.md lacks `{name}`"
         );
     }
 }
 
 #[test]
 fn no_field_is_documented_that_is_not_there() {
-    let page = &std::fs::read_to_string("../../docs/reference/status-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../docs/monitoring/status-json.md").unwrap();
     let mut names = Vec::new();
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
@@ -231,14 +231,14 @@ fn no_field_is_documented_that_is_not_there() {
 
 #[test]
 fn every_exit_cause_is_documented() {
-    let page = &std::fs::read_to_string("../../docs/reference/status-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../docs/monitoring/status-json.md").unwrap();
     for row in &supervise::EXIT_TABLE {
         let serde_json::Value::String(word) = serde_json::to_value(row.cause).unwrap() else {
             panic!("a cause must serialize as a string");
         };
         assert!(
             page.contains(&format!("`{word}`")),
-            "docs/reference/status-json.md lacks `{word}`"
+            "docs/monitoring/status-json.md lacks `{word}`"
         );
     }
 }
@@ -445,7 +445,7 @@ problem: agent on 10.0.34.17 (n3) is unreachable: timed out [agent-unreachable]
 
 Next: bring back or reconnect the unreachable hosts and start their agents.
   Reinstalled hosts need `control recover`; follow
-  docs/reference/recovery.md#if-most-hosts-were-reinstalled. Only if they are
+  docs/operations/recovery.md#if-most-hosts-were-reinstalled. Only if they are
   permanently lost, run:
   etcd-manager recover --lost n2,n3
 ";

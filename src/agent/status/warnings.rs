@@ -114,7 +114,7 @@ fn unsound(members: &[MemberReport]) -> Option<Problem> {
             unsound.join(", ")
         );
         Problem::of_cluster(ProblemCode::UnsoundVersion, text)
-            .advising("upgrade to the latest patch release of 3.5 (docs/reference/etcd-faults.md)")
+            .advising("upgrade to the latest patch release of 3.5 (docs/guarantees/etcd-faults.md)")
     })
 }
 
@@ -148,7 +148,7 @@ fn tls_transition(observation: &Observation) -> Option<Problem> {
         "TLS transition: plaintext clients without a certificate are accepted by {}",
         names.join(", ")
     );
-    let remedy = "once all clients have switched, remove `transition` to require TLS, or remove [tls] to turn it off (docs/guides/change/tls.md)";
+    let remedy = "once all clients have switched, remove `transition` to require TLS, or remove [tls] to turn it off (docs/access/tls.md)";
     (!names.is_empty())
         .then(|| Problem::of_cluster(ProblemCode::TlsTransition, text).advising(remedy))
 }
@@ -172,7 +172,7 @@ fn full(member: &MemberReport) -> Option<Problem> {
     let size = member.db_bytes.map(|bytes| shown_bytes(bytes) + " ").unwrap_or_default();
     let text = format!("low disk space ({} free)", shown_bytes(free));
     let remedy = format!(
-        "free some space. Snapshots and defragmentation need space for a copy of its {size}database, and a recovery for up to three (docs/guides/change/disks.md)"
+        "free some space. Snapshots and defragmentation need space for a copy of its {size}database, and a recovery for up to three (docs/changes/disks.md)"
     );
     Some(Problem::of_node(ProblemCode::LowDiskSpace, &member.name, text).advising(remedy))
 }

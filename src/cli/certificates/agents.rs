@@ -31,7 +31,7 @@ use super::locate::{PkiLocation, is_same};
 use crate::ui::Ui;
 
 const UNMANAGED: &str = "the agents do not manage this cluster's certificates. Apply a spec with \
-    `renew = true` under [tls], or follow the offline procedure in docs/guides/change/certificates.md";
+    `renew = true` under [tls], or follow the offline procedure in docs/access/certificates.md";
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// How long a failed call is repeated. Agents reconnect after a change of certificates.
 const RETRY_MAX: Duration = Duration::from_secs(10);

@@ -30,7 +30,7 @@ pub(crate) struct PkiDirArgs {
     /// Spec file that supplies the PKI directory and the host names
     #[arg(short = 'f', long = "file", alias = "spec", value_name = "FILE")]
     pub(crate) spec: Option<PathBuf>,
-    /// Use the PKI directory of this saved cluster (docs/guides/setup/contexts.md)
+    /// Use the PKI directory of this saved cluster (docs/commands/contexts.md)
     #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
     pub(crate) context: Option<String>,
 }

@@ -72,6 +72,6 @@ fn warn_of_unchanged(before: &ClusterSpec, spec: &ClusterSpec, has_ca: bool, ui:
         ui.error(&format!("warning: cannot add {names} to the hosts' certificates: {cause}"));
     }
     if let Some(names) = list(before, spec) {
-        ui.error(&format!("note: this command cannot remove {names} from the hosts' certificates (docs/guides/change/certificates.md#add-a-name)"));
+        ui.error(&format!("note: this command cannot remove {names} from the hosts' certificates (docs/access/certificates.md#add-a-name)"));
     }
 }

@@ -74,7 +74,7 @@ pub(crate) enum BackupVerb {
     /// Divides the store into current data, old revisions and free space, and lists size, growth and
     /// writes by prefix. Reads the keys from backups and deltas, or with --endpoints from a new
     /// snapshot. Values are
-    /// never printed. See docs/guides/monitor/usage.md
+    /// never printed. See docs/monitoring/usage.md
     Usage(Box<usage::Usage>),
     /// Verify a backup and its later deltas
     ///

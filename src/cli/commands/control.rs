@@ -43,7 +43,7 @@ pub(crate) enum ControlCommand {
     /// If `status` reports a split control group, this command makes the local group join the newer
     /// one.
     ///
-    /// Asks you to type the cluster's name. See docs/guides/repair/recover-control-group.md.
+    /// Asks you to type the cluster's name. See docs/operations/recover-control-group.md.
     Recover(Recover),
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Recover {
     /// How long to wait for the reachable agents to join; they keep joining afterwards
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Output format; docs/reference/recovery.md describes the JSON
+    /// Output format; docs/operations/recovery.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]

@@ -1,9 +1,7 @@
 //! `doctor`: checks every host and prints the findings.
 
-use agent::{
-    doctor::CheckStatus,
-    layout::{Page, WIDTH},
-};
+use agent::doctor::CheckStatus;
+use base::layout::{Page, WIDTH};
 use clap::{ArgGroup, Args};
 use ops::{
     certificates::register_and_update,
@@ -29,7 +27,7 @@ use crate::{
 pub(crate) struct Doctor {
     #[command(flatten)]
     scope: Parsed<ScopeArgs>,
-    /// Output format; docs/guides/repair/doctor.md describes the JSON
+    /// Output format; docs/operations/doctor.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

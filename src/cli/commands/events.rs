@@ -34,13 +34,13 @@ pub(crate) struct Events {
     #[arg(long)]
     pub(crate) follow: bool,
     /// Print the audit log of all hosts instead: who changed the cluster or exported its data. See
-    /// docs/guides/monitor/audit.md
+    /// docs/access/audit.md
     #[arg(long, conflicts_with = "follow")]
     audit: bool,
     /// Only show events since this age or time, such as `10m` or `2026-11-23T10:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = since)]
     pub(crate) since: Option<Since>,
-    /// Output format; docs/reference/events-json.md describes the JSON
+    /// Output format; docs/monitoring/events-json.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]

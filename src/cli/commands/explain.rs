@@ -1,6 +1,6 @@
 //! `explain`: describes an error code or a problem code, or prints a page of the embedded manual.
 
-use agent::layout::{Page, Tone, WIDTH};
+use base::layout::{Page, Tone, WIDTH};
 use clap::Args;
 use ops::{
     manual::Manual,
@@ -9,7 +9,7 @@ use ops::{
 
 use crate::ui::Ui;
 
-const PROBLEMS: &str = "reference/problems.md";
+const PROBLEMS: &str = "operations/problems.md";
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
@@ -64,7 +64,7 @@ fn problem_list(manual: &Manual) -> String {
 
 /// Each of these pages starts with the line `# CODE: title`.
 fn error_pages(manual: &Manual) -> impl Iterator<Item = &'static str> {
-    manual.pages("reference/errors/E-")
+    manual.pages("errors/E-")
 }
 
 /// Finds a page by its error code, ignoring case, or by its path.
@@ -98,9 +98,8 @@ mod tests {
     use super::*;
 
     fn reference_pages() -> Manual {
-        let errors = fs::read_dir("../../docs/reference/errors").unwrap();
-        let errors =
-            errors.map(|it| format!("reference/errors/{}", it.unwrap().file_name().display()));
+        let errors = fs::read_dir("../../docs/errors").unwrap();
+        let errors = errors.map(|it| format!("errors/{}", it.unwrap().file_name().display()));
         Manual::new(errors.chain([PROBLEMS.to_owned()]).map(|path| {
             let page = fs::read(format!("../../docs/{path}")).unwrap();
             (&*path.leak(), &*page.leak())
@@ -110,7 +109,7 @@ mod tests {
     #[test]
     fn every_page_is_listed_and_has_a_cause_and_a_fix() {
         let manual = &reference_pages();
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
         let mut count = 0;
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();

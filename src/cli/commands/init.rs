@@ -343,7 +343,7 @@ fn next_steps(name: &str, host: &str, file: &Path, ledger: &Ledger) -> String {
          Without SSH, install etcd-manager on each host and pass it its token within 24 hours:\n\n    \
          etcd-manager join --token-file {}\n\n\
          Then run `etcd-manager apply{file}` here.\n\n\
-         For a trial on one machine, without SSH or root, follow docs/start/first-cluster.md instead.",
+         For a trial on one machine, without SSH or root, follow docs/handbook/first-cluster.md instead.",
         ledger.token_file(host).file_name().unwrap_or_default().to_string_lossy()
     )
 }

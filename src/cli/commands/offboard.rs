@@ -33,7 +33,7 @@ pub(crate) struct Offboard {
     /// File with new credentials for the object store
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// Use this cluster's saved addresses and credentials (docs/guides/setup/contexts.md)
+    /// Use this cluster's saved addresses and credentials (docs/commands/contexts.md)
     #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
     context: Option<String>,
     #[command(flatten)]

@@ -79,7 +79,7 @@ pub(crate) struct Recover {
     /// How long to follow the recovery; it continues afterwards
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Output format; docs/reference/recovery.md describes the JSON
+    /// Output format; docs/operations/recovery.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]

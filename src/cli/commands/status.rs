@@ -56,11 +56,11 @@ pub(crate) struct Status {
     /// Show all columns and notes, and do not wrap lines
     #[arg(long, conflicts_with = ENDPOINTS)]
     wide: bool,
-    /// Keep running, and print changes and events as plain text (docs/guides/monitor/top.md)
+    /// Keep running, and print changes and events as plain text (docs/monitoring/top.md)
     #[arg(long, conflicts_with = ENDPOINTS)]
     watch: bool,
     /// Act as a monitoring plugin: print one line, and exit with 0 (OK), 1 (WARNING), 2 (CRITICAL)
-    /// or 3 (UNKNOWN) (docs/guides/monitor/checks.md)
+    /// or 3 (UNKNOWN) (docs/monitoring/checks.md)
     #[arg(long, group = "limited", conflicts_with_all = ["watch", "wide", "output"])]
     pub(crate) check: bool,
     /// Wait until all members and agents are healthy and no change is in progress
@@ -72,7 +72,7 @@ pub(crate) struct Status {
     timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) agent_options: Parsed<AgentArgs>,
-    /// Output format; docs/reference/status-json.md describes the JSON
+    /// Output format; docs/monitoring/status-json.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]

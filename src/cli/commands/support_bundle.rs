@@ -12,8 +12,8 @@ use std::{
 use agent::{
     StatusReport, StatusView,
     doctor::{CollectedFile, FileKind},
-    layout::{Page, WIDTH},
 };
+use base::layout::{Page, WIDTH};
 use clap::Args;
 use disk::{Disk, Open};
 use flate2::{Compression, write::GzEncoder};

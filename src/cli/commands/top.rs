@@ -1,4 +1,4 @@
-//! `top`: a full-screen, read-only view of the cluster. See docs/guides/monitor/top.md.
+//! `top`: a full-screen, read-only view of the cluster. See docs/monitoring/top.md.
 //!
 //! The loop here never waits for the network. It draws the newest data from `overview` and `logs`
 //! on every key and every tick. `view` holds the operator's position, `draw` renders it, and

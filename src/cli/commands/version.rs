@@ -20,7 +20,7 @@ pub(crate) struct Version {
     /// Print only this program's version, without contacting an agent
     #[arg(long)]
     client: bool,
-    /// Output format; docs/guides/change/daily.md describes the JSON
+    /// Output format; docs/commands/confirmations.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

@@ -1,7 +1,8 @@
 //! One line for each of an operator's questions: is the cluster healthy, what is it doing, and what
 //! would be lost if it failed now? Pure.
 
-use agent::{StatusReport, layout::Tone};
+use agent::StatusReport;
+use base::layout::Tone;
 use host::{
     UploadReport,
     problem::{ProblemCode, Severity},

@@ -5,9 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use agent::{
     clients::{Client, ClientList, Coverage},
     connection::MESSAGE_BYTES_MAX,
-    layout::printable,
 };
-use base::shown_bytes;
+use base::{layout::printable, shown_bytes};
 use ops::outcome::{Failure, NO_AGENT};
 use serde::Serialize;
 use tonic::{Code, transport::Channel};

@@ -1,6 +1,6 @@
 //! Short forms of numbers, times and events for the live views. Pure.
 
-use agent::layout::duration;
+use base::layout::duration;
 use control::Event;
 use host::MemberReport;
 use jiff::Timestamp;

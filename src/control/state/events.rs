@@ -1,5 +1,5 @@
 //! The event history: one record for each notable control entry, of which the newest are kept.
-//! docs/reference/events-json.md describes the format.
+//! docs/monitoring/events-json.md describes the format.
 
 use serde::{Deserialize, Serialize};
 use spec::Goal;
@@ -293,14 +293,14 @@ mod tests {
 
     #[test]
     fn every_event_field_is_documented() {
-        let page = &std::fs::read_to_string("../../docs/reference/events-json.md").unwrap();
+        let page = &std::fs::read_to_string("../../docs/monitoring/events-json.md").unwrap();
         let event = Event { requester: Some(String::new()), ..Event::default() };
         let event = serde_json::to_value(event).unwrap();
         let fields = event.as_object().unwrap();
         for field in fields.keys() {
             assert!(
                 page.contains(&format!("| `{field}` |")),
-                "docs/reference/events-json.md lacks {field}"
+                "docs/monitoring/events-json.md lacks {field}"
             );
         }
         let rows = page.lines().filter(|line| line.starts_with("| `")).count();

@@ -57,6 +57,6 @@ pub fn package(data_dir: &Path, wal_dir: Option<&Path>, user: Option<&str>) -> O
     };
     Some(Hazard {
         text: format!("`apt purge {name}` would delete {loss}"),
-        remedy: "remove that package only as docs/guides/setup/distribution-package.md describes",
+        remedy: "remove that package only as docs/start/distribution-package.md describes",
     })
 }

@@ -1,4 +1,4 @@
-//! The table of problem codes. docs/reference/problems.md describes each one.
+//! The table of problem codes. docs/operations/problems.md describes each one.
 
 use std::fmt;
 

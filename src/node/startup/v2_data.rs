@@ -31,7 +31,7 @@ pub(super) fn check(
     let count = names.len();
     names.truncate(NAMES_MAX);
     Err(StartupError::DataDir(format!(
-        "cannot start as etcd {version}, which has no API v2: {} has v2 keys, users or roles ({count} in total: {names:?}). To abandon them, add --v2-deprecation=write-only-skip-check. To save them first, start with --etcd-version=3.5 --enable-v2 and run `etcd-manager migrate-v2` (docs/guides/setup/migrate-v2.md)",
+        "cannot start as etcd {version}, which has no API v2: {} has v2 keys, users or roles ({count} in total: {names:?}). To abandon them, add --v2-deprecation=write-only-skip-check. To save them first, start with --etcd-version=3.5 --enable-v2 and run `etcd-manager migrate-v2` (docs/start/migrate-v2.md)",
         config.data_dir.display()
     )))
 }

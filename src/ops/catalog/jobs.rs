@@ -2,8 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use agent::layout::printable;
 use backup::{ListedLocation, Manifest, Scratch};
+use base::layout::printable;
 
 use super::history::{Relation, by_time, has_same_origin, relation};
 use crate::environment::Environment;

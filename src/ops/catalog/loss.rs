@@ -2,8 +2,8 @@
 
 use std::{cmp::Reverse, fmt};
 
-use agent::layout::printable;
 use backup::{BackupId, Catalog, EpochCause, Manifest};
+use base::layout::printable;
 
 use super::{
     history::{by_time, has_lost_keys},

@@ -1,5 +1,5 @@
 //! The contexts file, which holds the agent addresses and the credentials of each cluster that the
-//! user works with. See docs/guides/setup/contexts.md.
+//! user works with. See docs/commands/contexts.md.
 
 use std::{
     ffi::OsString,

@@ -100,7 +100,7 @@ fn advice(reason: &str, tls_options: &TlsOptions) -> String {
         "your CA file lacks the agent's CA. If the CA was rotated, get a current certificate and \
          ca.pem from an operator"
     } else if is_expired_certificate(reason) {
-        "the agent's certificate has expired, or a clock is wrong (docs/guides/change/certificates.md)"
+        "the agent's certificate has expired, or a clock is wrong (docs/access/certificates.md)"
     } else {
         "the agent may not trust your certificate's CA, or your certificate may be revoked"
     };

@@ -1,4 +1,4 @@
-//! The agent of a packaged installation on this machine (docs/reference/packages.md).
+//! The agent of a packaged installation on this machine (docs/hosts/packages.md).
 
 use std::{
     fs::{self, File},

@@ -1,9 +1,7 @@
 //! Renders the findings of `doctor` as text. Pure.
 
-use agent::{
-    doctor::{Check, CheckStatus, Finding},
-    layout::{Page, Tone},
-};
+use agent::doctor::{Check, CheckStatus, Finding};
+use base::layout::{Page, Tone};
 use host::serde_name;
 
 use super::Diagnosis;

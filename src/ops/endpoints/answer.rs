@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use agent::layout::printable;
+use base::layout::printable;
 use client::{ClientError, Member, MemberStatus};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};

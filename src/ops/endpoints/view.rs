@@ -2,8 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use agent::layout::printable;
-use base::{ClusterId, MemberId};
+use base::{ClusterId, MemberId, layout::printable};
 use client::{Client, Member};
 use futures::future::join_all;
 use host::problem::{Problem, ProblemCode};

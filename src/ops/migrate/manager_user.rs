@@ -72,7 +72,7 @@ async fn require_root(
         None => ("does not exist", "Add it to the source with the role `root`"),
     };
     Err(refusal(&format!(
-        "its user {user:?}, {origin}, {fault}, so the manager could not administer the new cluster. {fix}, or give the manager another user (docs/guides/setup/authentication.md)"
+        "its user {user:?}, {origin}, {fault}, so the manager could not administer the new cluster. {fix}, or give the manager another user (docs/access/authentication.md)"
     )))
 }
 

@@ -113,7 +113,7 @@ impl Survey {
             ),
             (
                 self.auth_enabled && !has_user,
-                "warning: the new cluster will have authentication enabled, but the spec gives the manager no user. Add `[auth]` to it (docs/guides/setup/authentication.md)",
+                "warning: the new cluster will have authentication enabled, but the spec gives the manager no user. Add `[auth]` to it (docs/access/authentication.md)",
             ),
             (
                 self.hides_passwords,

@@ -113,7 +113,7 @@ impl Deleter {
                 }
                 Err(error @ V2Error::Refused(..)) => {
                     return Err(Failure::failed(format!(
-                        "cannot delete v2 keys at {endpoint}: {error}. If authentication is enabled, see \"Authentication\" in docs/guides/setup/migrate-v2.md"
+                        "cannot delete v2 keys at {endpoint}: {error}. If authentication is enabled, see \"Authentication\" in docs/start/migrate-v2.md"
                     )));
                 }
             };

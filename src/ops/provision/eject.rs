@@ -20,7 +20,7 @@ use spec::{
 
 use crate::outcome::{Failure, REFUSED};
 
-const SWITCH: &str = "Switch the cluster to stock etcd first: set `binary` in the spec, and run `etcd-manager apply --ssh USER --copy etcd` (docs/guides/change/switch.md)";
+const SWITCH: &str = "Switch the cluster to stock etcd first: set `binary` in the spec, and run `etcd-manager apply --ssh USER --copy etcd` (docs/changes/switch.md)";
 
 /// Everything that an ejection needs. Each host stores it, because the agents forget the spec when
 /// they release the cluster.

@@ -29,7 +29,7 @@ pub fn refusal(spec: &ClusterSpec) -> Result<Option<Failure>, Failure> {
     let marker = Ledger::find(spec)?.map(|ledger| ledger.pki.join(MARKER));
     Ok(marker.filter(|file| file.exists()).map(|_| {
         let text = format!(
-            "cluster {0} has existed, but its hosts have no record of it, so this would create an EMPTY cluster; the spec was not applied\nTo rebuild it from its backups on empty hosts, run `etcd-manager init {0} HOST... --from URL --offline-key FILE` (docs/handbook/disasters.md)\nTo start again without data on empty hosts, run `etcd-manager context remove {0}`, then `etcd-manager init {0} HOST...` in an empty directory (docs/guides/repair/rebuild.md)",
+            "cluster {0} has existed, but its hosts have no record of it, so this would create an EMPTY cluster; the spec was not applied\nTo rebuild it from its backups on empty hosts, run `etcd-manager init {0} HOST... --from URL --offline-key FILE` (docs/handbook/disasters.md)\nTo start again without data on empty hosts, run `etcd-manager context remove {0}`, then `etcd-manager init {0} HOST...` in an empty directory (docs/operations/rebuild.md)",
             spec.name
         );
         Failure::new(REFUSED, text)

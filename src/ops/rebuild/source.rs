@@ -75,7 +75,7 @@ pub enum SourceError {
     )]
     NoBackups(PathBuf),
     #[error(
-        "{} has no backups of cluster {name:?}, only of: {}\nTo make {name} a copy, run `init` with only its name, its hosts and --auth. Then pass the other options to `etcd-manager restore --ssh root` (docs/guides/backup/staging.md)\nTo recover a lost cluster or workstation, use one of these names, or change --from",
+        "{} has no backups of cluster {name:?}, only of: {}\nTo make {name} a copy, run `init` with only its name, its hosts and --auth. Then pass the other options to `etcd-manager restore --ssh root` (docs/backups/staging.md)\nTo recover a lost cluster or workstation, use one of these names, or change --from",
         location.display(), found.join(", ")
     )]
     UnknownCluster { location: PathBuf, name: String, found: Vec<String> },

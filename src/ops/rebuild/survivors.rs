@@ -82,7 +82,7 @@ fn refuse(cluster: &str, found: &[&str]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!(
-        "cluster {cluster} is not lost: it still answers on {}. A rebuild would create a second cluster that accepts writes. If only the workstation was lost, run `init --from` without hosts. Otherwise repair the cluster (docs/handbook/disasters.md), or power its hosts off permanently and run the same command again\nTo make a copy of it instead, follow docs/guides/backup/staging.md",
+        "cluster {cluster} is not lost: it still answers on {}. A rebuild would create a second cluster that accepts writes. If only the workstation was lost, run `init --from` without hosts. Otherwise repair the cluster (docs/handbook/disasters.md), or power its hosts off permanently and run the same command again\nTo make a copy of it instead, follow docs/backups/staging.md",
         found.join(", ")
     );
     Err(Failure::new(REFUSED, text))

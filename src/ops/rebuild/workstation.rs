@@ -44,11 +44,11 @@ enum Refusal {
     )]
     OtherCluster { found: String, expected: String },
     #[error(
-        "the backups do not include the CA that the cluster trusts. Put your copy of the CA's directory at {0}, and run the command again. Without the CA, only the data can be restored (docs/guides/backup/new-cluster.md)"
+        "the backups do not include the CA that the cluster trusts. Put your copy of the CA's directory at {0}, and run the command again. Without the CA, only the data can be restored (docs/backups/new-cluster.md)"
     )]
     NoAuthority(String),
     #[error(
-        "{0}. Run this command without hosts to recover the spec, then follow docs/guides/backup/new-cluster.md"
+        "{0}. Run this command without hosts to recover the spec, then follow docs/backups/new-cluster.md"
     )]
     Lacks(Missing),
     #[error(

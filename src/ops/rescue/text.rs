@@ -1,7 +1,10 @@
 //! The report of a rescue for people, and its list of doubtful keys. Pure.
 
-use agent::layout::{printable, wrap};
-use base::{shell::word, shown_bytes};
+use base::{
+    layout::{printable, wrap},
+    shell::word,
+    shown_bytes,
+};
 use rescue::{Access, DamageKind, Doubt, Later, Report, Uncertainty, Verdict};
 
 use super::{ASSUMED_VERSION, RescueRequest, Rescued};

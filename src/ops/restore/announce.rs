@@ -29,7 +29,7 @@ impl Target {
     }
 }
 
-/// A voter in the agent's evidence (docs/reference/recovery.md).
+/// A voter in the agent's evidence (docs/operations/recovery.md).
 #[derive(Debug, Deserialize)]
 pub(super) struct Voter {
     node: String,

@@ -50,7 +50,7 @@ const HOLDER: &str = "the-lost-cluster";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-lost\nTo copy another cluster into this one, pass its backups to --from, without --confirm-lost (docs/guides/backup/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
+        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-lost\nTo copy another cluster into this one, pass its backups to --from, without --confirm-lost (docs/backups/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
     )]
     NotPending,
     #[error(

@@ -264,7 +264,7 @@ fn setup_warnings(
     }
     let lacks_files = |it: &JobRecord| it.is_kubernetes && it.files.is_none();
     if lacks_files(job) && !previous.is_some_and(lacks_files) {
-        warnings.push("Kubernetes cannot return from this backup alone: it also needs its certificates and encryption configuration, or the token of k3s. Add them with --include (docs/guides/backup/recipes.md)".to_owned());
+        warnings.push("Kubernetes cannot return from this backup alone: it also needs its certificates and encryption configuration, or the token of k3s. Add them with --include (docs/backups/recipes.md)".to_owned());
     }
     if let Some(other) = jobs()
         .find(|it| !it.owner.is_empty())

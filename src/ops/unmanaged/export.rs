@@ -1,7 +1,6 @@
 //! The commands that turn a snapshot file into the data directories of an unmanaged cluster. Pure.
 
-use agent::layout::printable;
-use base::{shell::word, versions::Release};
+use base::{layout::printable, shell::word, versions::Release};
 
 use crate::catalog::history::REVISION_BUMP;
 
@@ -45,7 +44,7 @@ pub fn restore_commands(facts: RestoreFacts<'_>, file: &str, now_ms: u64) -> Vec
     let (mut lines, bump) = (vec![title], REVISION_BUMP.saturating_add(facts.lag));
     if facts.is_kubernetes {
         lines.extend([
-            "# Kubernetes also needs its old certificates and encryption configuration (docs/guides/backup/recipes.md). Stop every API server first.".to_owned(),
+            "# Kubernetes also needs its old certificates and encryption configuration (docs/backups/recipes.md). Stop every API server first.".to_owned(),
             format!("# For the etcd inside k3s or RKE2, run this instead, with the old token: k3s server --cluster-reset --cluster-reset-restore-path={file}"),
         ]);
     }

@@ -10,10 +10,8 @@ mod unanswered;
 
 use std::time::{Duration, SystemTime};
 
-use agent::{
-    doctor::{Check, CheckStatus, Finding, metrics::Metrics, rules},
-    layout::printable,
-};
+use agent::doctor::{Check, CheckStatus, Finding, metrics::Metrics, rules};
+use base::layout::printable;
 use client::Member;
 use futures::future::join_all;
 use host::{
@@ -143,7 +141,7 @@ fn conclude(status: UnmanagedStatus, mut findings: Vec<Finding>, notes: Vec<Prob
     findings.extend(status.not_checked);
     let on_host = crate::doctor::ON_HOST.into_iter().chain([Check::Settings]);
     let text = "the hosts and their files cannot be examined through etcd's API";
-    let remedy = "check them on each host, or adopt the cluster (docs/guides/setup/adopt.md)";
+    let remedy = "check them on each host, or adopt the cluster (docs/start/adopt.md)";
     let has_certificate = findings
         .iter()
         .any(|it| it.check == Check::Certificates && it.result != CheckStatus::NotChecked);

@@ -17,7 +17,7 @@ use crate::{
 const SOURCE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
 /// With this value of `v2-deprecation`, etcd 3.6 starts although v2 keys remain.
 const SKIP_CHECK: &str = "write-only-skip-check";
-const MIGRATE: &str = "on the current version with `enable-v2 = true`, run `etcd-manager migrate-v2 --prefix PREFIX --delete` to move them to API v3 (docs/guides/setup/migrate-v2.md), then remove `enable-v2`, apply, and repeat this change";
+const MIGRATE: &str = "on the current version with `enable-v2 = true`, run `etcd-manager migrate-v2 --prefix PREFIX --delete` to move them to API v3 (docs/start/migrate-v2.md), then remove `enable-v2`, apply, and repeat this change";
 
 /// One note at most, because all members hold the same keys.
 pub(crate) fn v2_data_is_not_left_behind(case: &CheckInput<'_>) -> Vec<Note> {
@@ -130,7 +130,7 @@ fn accounts_remain(case: &CheckInput<'_>, node: &NodeObservation, next: Program)
     let remedy = "with the current binary and `enable-v2 = true`, disable v2 authentication if it is enabled (`curl -u root -X DELETE URL/v2/auth/enable`) and delete each of them (`curl -X DELETE URL/v2/auth/users/NAME`, or `roles/NAME`); remove `enable-v2` and apply; then change `binary`";
     let remedy = if node.format() == Some(DataFormat::EtcdNode) {
         &format!(
-            "to abandon them, set `v2-deprecation = \"{SKIP_CHECK}\"` in the spec's flags; to delete them, first switch to stock etcd 3.5 (\"API v2 data\" in docs/guides/change/upgrades.md)"
+            "to abandon them, set `v2-deprecation = \"{SKIP_CHECK}\"` in the spec's flags; to delete them, first switch to stock etcd 3.5 (\"API v2 data\" in docs/changes/upgrades.md)"
         )
     } else {
         remedy

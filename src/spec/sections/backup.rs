@@ -126,7 +126,8 @@ fn destinations(
             }
             Ok(url) => stores.push(url),
             Err(reason) => {
-                let remedy = "use a directory or \"s3://BUCKET/PREFIX\" (docs/guides/backup/object-stores.md)";
+                let remedy =
+                    "use a directory or \"s3://BUCKET/PREFIX\" (docs/backups/object-stores.md)";
                 report.error(Code::OutOfRange, span, reason, remedy);
             }
         }

@@ -70,5 +70,5 @@ pub(crate) fn tool(version: Version, name: &str) -> Result<PathBuf> {
 /// If they are unavailable.
 pub(crate) fn clients(language: &str) -> Result<PathBuf> {
     let (mark, name) = (format!("clients/{language}.complete"), format!("{language}-clients"));
-    Ok(oracle::cached(&mark, &name, "scripts/clients")?.with_extension(""))
+    Ok(oracle::cached(&mark, &name, "scripts/fetch/clients")?.with_extension(""))
 }

@@ -1,4 +1,4 @@
-//! The released versions of this project, whose programs `scripts/released` caches.
+//! The released versions of this project, whose programs `scripts/fetch/released` caches.
 
 use std::path::{Path, PathBuf};
 
@@ -46,7 +46,7 @@ impl Release {
         let path = cache.join(commit).join(name);
         if !path.exists() {
             return Err(skip::unavailable(format!(
-                "release {commit} is not cached: run scripts/released with --build or RELEASED_DIR"
+                "release {commit} is not cached: run scripts/fetch/released with --build or RELEASED_DIR"
             )));
         }
         panics::declare_for_release();

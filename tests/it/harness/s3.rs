@@ -31,7 +31,7 @@ impl S3 {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/harness/s3.py");
         let (number, at) = (port.number().to_string(), dir.path().display().to_string());
         let arguments = ["python3", script, scheme, address, &number, &at].map(str::to_owned);
-        // Use the same Python as scripts/clients.
+        // Use the same Python as scripts/fetch/clients.
         let own = ["PATH", "HOME"].map(|name| (name, std::env::var_os(name).unwrap_or_default()));
         let all = own.into_iter().chain([("PYTHONPATH", oracle::clients("python")?.into())]);
         let environment: Vec<_> =

@@ -1,4 +1,4 @@
-//! SeaweedFS and Azurite on loopback, with telemetry off. `scripts/object-stores` installs them.
+//! SeaweedFS and Azurite on loopback, with telemetry off. `scripts/fetch/object-stores` installs them.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -139,7 +139,7 @@ impl Azurite {
 
 fn installed(name: &str) -> Result<PathBuf> {
     let mark = format!("object-stores/{name}/complete");
-    Ok(oracle::cached(&mark, name, "scripts/object-stores")?.with_file_name(""))
+    Ok(oracle::cached(&mark, name, "scripts/fetch/object-stores")?.with_file_name(""))
 }
 
 fn send(method: &str, url: &str, path: &str, rest: &str) -> Result<String> {

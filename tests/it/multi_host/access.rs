@@ -1,5 +1,5 @@
 //! Every kind of credential against every port. The expected results are the table in
-//! docs/reference/ports.md.
+//! docs/hosts/ports.md.
 
 mod files;
 mod probes;
@@ -23,7 +23,7 @@ use crate::harness::{
     wait,
 };
 
-const PAGE: &str = include_str!("../../../docs/reference/ports.md");
+const PAGE: &str = include_str!("../../../docs/hosts/ports.md");
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The table's header and rows.

@@ -1,5 +1,5 @@
 //! Traefik and APISIX's client through a rolling restart, with the commands and settings of
-//! docs/guides/integrations/applications.md. The Patroni and Kubernetes tests also use that page.
+//! docs/applications/tested.md. The Patroni and Kubernetes tests also use that page.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-const PAGE: &str = include_str!("../../../docs/guides/integrations/applications.md");
+const PAGE: &str = include_str!("../../../docs/applications/tested.md");
 const WAIT_MAX: Duration = Duration::from_secs(120);
 /// The longest time between two logins of lua-resty-etcd.
 const LOGIN_INTERVAL_MAX: Duration = Duration::from_secs(240);
@@ -54,8 +54,8 @@ pub(super) fn client_settings(hosts: &Hosts, title: &str, user: &str) -> Result<
 /// Fetches an application, and creates a cluster that has its user.
 #[expect(clippy::disallowed_methods, reason = "runs the script that fetches the application")]
 fn cluster_for(name: &str, server: Kind) -> Result<Hosts> {
-    let output = Command::new(format!("{ROOT}/scripts/{name}")).output()?;
-    ensure!(output.status.success(), "scripts/{name}: {output:?}");
+    let output = Command::new(format!("{ROOT}/scripts/fetch/{name}")).output()?;
+    ensure!(output.status.success(), "scripts/fetch/{name}: {output:?}");
     let hosts = Hosts::initialized_with(Profile::of(server), &["--auth"])?;
     hosts.apply()?;
     add_user(&hosts, name, &[])?;

@@ -1,5 +1,5 @@
 //! kube-apiserver on `etcd-node`: as kubeadm's local etcd, and as the external etcd of
-//! docs/guides/integrations/kubernetes.md, whose commands and settings the test uses. The rolling
+//! docs/applications/kubernetes.md, whose commands and settings the test uses. The rolling
 //! restart follows the table of tested applications, and also runs on stock etcd.
 
 mod control_plane;
@@ -28,7 +28,7 @@ use crate::{
 };
 use control_plane::{ControlPlane, SOON};
 
-const GUIDE: &str = include_str!("../../../docs/guides/integrations/kubernetes.md");
+const GUIDE: &str = include_str!("../../../docs/applications/kubernetes.md");
 /// Replaces `ssh`: runs the command with the `/etc` of the simulated host.
 const SSH: &str = r#"ssh() { unshare -m sh -ec "mount --bind etc${1##*.} /etc; $2"; }"#;
 

@@ -109,7 +109,7 @@ impl Patroni {
 }
 
 fn survives_maintenance_and_a_recovery(server: Kind) -> Result<()> {
-    shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/patroni"))?;
+    shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/fetch/patroni"))?;
     let mut hosts =
         Hosts::initialized_with(Profile { spare: 1, ..Profile::of(server) }, &["--auth"])?;
     hosts.apply()?;
@@ -165,7 +165,7 @@ fn soak_the_primary_stays_writable_during_a_rotation_on_stock_etcd() -> Result<(
 }
 
 fn stays_writable_during_a_rotation(server: Kind) -> Result<()> {
-    shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/patroni"))?;
+    shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/fetch/patroni"))?;
     let hosts = Hosts::initialized_with(Profile::of(server), &["--auth"])?;
     hosts.apply()?;
     let patroni = Patroni::start(&hosts)?;

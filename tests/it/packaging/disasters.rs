@@ -9,7 +9,7 @@ const SCRIPT: &str = "disasters.sh";
 
 fn with_s3_server(scenario: &str) -> Result<()> {
     let mark = "object-stores/seaweedfs/complete";
-    let installed = ::oracle::cached(mark, "seaweedfs", "scripts/object-stores")?;
+    let installed = ::oracle::cached(mark, "seaweedfs", "scripts/fetch/object-stores")?;
     run_in_containers(SCRIPT, scenario, &installed.with_file_name("bin/weed").to_string_lossy())
 }
 

@@ -26,7 +26,8 @@ fn soak_the_written_instructions_eject_a_cluster() -> Result<()> {
 #[expect(clippy::disallowed_methods, reason = "runs the script that fetches Patroni")]
 fn soak_patroni_stays_writable_during_an_ejection() -> Result<()> {
     skip::unless_root()?;
-    let fetched = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/patroni")).output()?;
+    let fetched =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/fetch/patroni")).output()?;
     ensure!(fetched.status.success(), "{fetched:?}");
     run_in_containers("eject.sh", "patroni", "")
 }

@@ -13,7 +13,7 @@ use crate::harness::{
     wait,
 };
 
-const TUTORIAL: &str = include_str!("../../../docs/start/first-cluster.md");
+const TUTORIAL: &str = include_str!("../../../docs/handbook/first-cluster.md");
 const EXERCISES: &str = include_str!("../../../docs/start/practice.md");
 
 /// The time limit for all commands of a page.

@@ -1,4 +1,4 @@
-//! Platforms other than this machine's, under emulation. `scripts/platforms` prepares them.
+//! Platforms other than this machine's, under emulation. `scripts/fetch/platforms` prepares them.
 
 #![expect(clippy::disallowed_methods, reason = "the tests run scripts")]
 
@@ -19,7 +19,7 @@ fn run(command: &mut Command) -> Result<()> {
 
 fn prepare(platform: &str) -> Result<()> {
     skip::unless_root()?;
-    run(Command::new(format!("{ROOT}/scripts/platforms")).arg(platform))
+    run(Command::new(format!("{ROOT}/scripts/fetch/platforms")).arg(platform))
 }
 
 #[test]

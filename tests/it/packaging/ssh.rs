@@ -26,7 +26,7 @@ fn scenario(name: &str, commands: &str) -> Result<()> {
 /// Runs a scenario of a script that uses tests/system/containers.sh. `input` is its last argument.
 pub(super) fn run_in_containers(script: &str, name: &str, input: &str) -> Result<()> {
     skip::unless_root()?;
-    ::oracle::cached("trees/ssh", "ssh-hosts", "scripts/ssh-hosts")?;
+    ::oracle::cached("trees/ssh", "ssh-hosts", "scripts/fetch/ssh-hosts")?;
     for tool in ["systemd-nspawn", "nft", "ssh-keygen", "strip"] {
         if !PATH.split(':').any(|dir| Path::new(dir).join(tool).exists()) {
             return Err(skip::unavailable(format!("{tool} is not installed")));

@@ -1,7 +1,7 @@
 //! A production cluster of a release is upgraded under load, operated, and returned to that release.
 //!
 //! The test uses no newer feature, so the release must read everything that this build stores
-//! (docs/reference/stability.md). A failure on the way back is a bug in this build.
+//! (docs/guarantees/stability.md). A failure on the way back is a bug in this build.
 
 use std::{fs, path::Path, time::Duration};
 

@@ -23,7 +23,7 @@ use crate::{
     status::{StatusReport, gather::gather, problems::of_certificates},
 };
 
-/// The node states listed in docs/reference/status-json.md.
+/// The node states listed in docs/monitoring/status-json.md.
 const STATES: [&str; 10] = [
     "running",
     "starting",
@@ -441,7 +441,7 @@ fn events(page: &mut Page, state: &ControlState) {
     page.head(
         "events_kept",
         "gauge",
-        "Number of retained events by kind and outcome (docs/reference/events-json.md).",
+        "Number of retained events by kind and outcome (docs/monitoring/events-json.md).",
     );
     for ((kind, outcome), count) in kept {
         page.sample("events_kept", &[("kind", kind), ("outcome", outcome)], count);
@@ -462,7 +462,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_on_its_page_and_none_else() {
-        let page = &std::fs::read_to_string("../../docs/reference/metrics.md").unwrap();
+        let page = &std::fs::read_to_string("../../docs/monitoring/metrics.md").unwrap();
         let source = include_str!("page.rs");
         let source = source.split_once("#[cfg(test)]").unwrap().0;
         let named = |call: &str| -> Vec<String> {
@@ -477,7 +477,7 @@ mod tests {
         for name in &names {
             assert!(
                 page.contains(&format!("| `etcd_manager_{name}` |")),
-                "docs/reference/metrics.md lacks {name}"
+                "docs/monitoring/metrics.md lacks {name}"
             );
         }
         let rows = page.lines().filter(|line| line.starts_with("| `etcd_manager_")).count();

@@ -212,7 +212,7 @@ fn tend(
     let mut step = next_step(free, there, size);
     if let Some(inodes) = disk.scarce_inodes(dir) {
         let warning = format!(
-            "the disk of {path} is running out of inodes. Delete files that you do not need (docs/guides/change/disks.md)"
+            "the disk of {path} is running out of inodes. Delete files that you do not need (docs/changes/disks.md)"
         );
         found.missing.retain(|earlier| *earlier != warning);
         found.missing.push(warning);
@@ -228,7 +228,7 @@ fn tend(
     match step {
         Step::Keep => {}
         Step::Wait => found.missing.push(format!(
-            "the disk of {path} has only {} free, too little for a ballast file of {}. Free disk space (docs/guides/change/disks.md)",
+            "the disk of {path} has only {} free, too little for a ballast file of {}. Free disk space (docs/changes/disks.md)",
             shown_bytes(free),
             shown_bytes(size)
         )),

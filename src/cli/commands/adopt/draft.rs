@@ -44,7 +44,7 @@ impl Draft {
             let loaded = spec::load(&file)?;
             if loaded.spec.auth.is_none() && (needs_login || arguments.user.is_some()) {
                 let text = format!(
-                    "cannot adopt: {} is used unchanged, and names no etcd user. Set `user` and `password-file` under [auth] in it (docs/guides/setup/authentication.md)",
+                    "cannot adopt: {} is used unchanged, and names no etcd user. Set `user` and `password-file` under [auth] in it (docs/access/authentication.md)",
                     file.display()
                 );
                 return Err(Failure::new(REFUSED, text));
@@ -110,7 +110,7 @@ impl Draft {
     pub(crate) fn next_step(&self, members: &[Adoptee]) -> Option<&'static str> {
         if self.is_new {
             return Some(
-                "The spec keeps the running settings. To add the protection of a cluster from `init`, see docs/guides/setup/adopt.md#after-the-adoption",
+                "The spec keeps the running settings. To add the protection of a cluster from `init`, see docs/start/adopt.md#after-the-adoption",
             );
         }
         (!was_managed(members))
@@ -322,7 +322,7 @@ fn about(member: &Adoptee) -> String {
         ));
     }
     if found.starters.is_empty() && !found.is_agent_started {
-        text.push_str("\n    no init script or unit was found for it; make sure that this host's agent starts at boot (docs/guides/setup/service.md)");
+        text.push_str("\n    no init script or unit was found for it; make sure that this host's agent starts at boot (docs/hosts/service.md)");
     }
     if !found.left_out.is_empty() {
         text.push_str(&format!(

@@ -22,10 +22,10 @@ use wire::agentpb::{FoundRequest, HelloRequest, agent_client::AgentClient};
 use super::{Adopt, LOCAL_ENDPOINT};
 
 /// The advice for a host without an agent.
-const START_ONE: &str = "start an agent on that host (docs/guides/setup/adopt.md)";
+const START_ONE: &str = "start an agent on that host (docs/start/adopt.md)";
 /// The advice for a host whose agent manages another cluster.
 const START_ANOTHER: &str = "each cluster needs its own agents. Start another on each host, with its own \
-    `state-dir`, `record-dir` and `listen` port, and pass `--agent HOST:PORT` (docs/guides/setup/adopt.md)";
+    `state-dir`, `record-dir` and `listen` port, and pass `--agent HOST:PORT` (docs/start/adopt.md)";
 
 /// The etcd processes on one host.
 #[derive(Debug)]

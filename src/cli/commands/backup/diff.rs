@@ -50,7 +50,7 @@ pub(crate) struct Diff {
     /// List every key that differs: + created, ~ changed, - deleted
     #[arg(long)]
     keys: bool,
-    /// Output format; docs/reference/undo.md describes the JSON lines
+    /// Output format; docs/backups/undo.md describes the JSON lines
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

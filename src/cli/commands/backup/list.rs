@@ -30,7 +30,7 @@ pub(crate) struct List {
     /// is shown
     #[arg(long)]
     read_data: bool,
-    /// Output format; docs/reference/backups.md describes the JSON
+    /// Output format; docs/backups/reference.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

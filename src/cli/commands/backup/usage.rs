@@ -2,9 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use agent::layout::duration;
 use backup::{UsageCounts, UsageOrder, UsageQuery};
-use base::{shown_bytes, table};
+use base::{layout::duration, shown_bytes, table};
 use clap::{ArgGroup, Args, ValueEnum, value_parser};
 use ops::{
     catalog::{
@@ -58,7 +57,7 @@ pub(crate) struct Usage {
     /// Read a file from `etcdctl snapshot save` instead of the backups; needs no cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["id", "since", "from", "key_file", "credentials_file"])]
     pub(super) from_snapshot: Option<PathBuf>,
-    /// Output format; docs/guides/monitor/usage.md describes the JSON
+    /// Output format; docs/monitoring/usage.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

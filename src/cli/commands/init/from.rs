@@ -114,7 +114,7 @@ async fn check_cluster(loaded: &Loaded, environment: &Environment, ui: &mut Ui) 
             ui.error("warning: the applied spec differs from your file. Compare it with the output of `etcd-manager spec` before the next `apply`");
         }
         return ui.line(&format!(
-            "\nThis machine manages cluster {} again. Your earlier credentials are not revoked; if they were stolen, see docs/guides/repair/rebuild.md#stolen-machines.",
+            "\nThis machine manages cluster {} again. Your earlier credentials are not revoked; if they were stolen, see docs/operations/rebuild.md#stolen-machines.",
             spec.name
         ));
     }

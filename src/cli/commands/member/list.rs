@@ -15,7 +15,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(super) struct List {
-    /// Output format; docs/guides/change/daily.md describes the JSON
+    /// Output format; docs/commands/confirmations.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

@@ -174,7 +174,7 @@ fn unmanaged_secrets(spec: &ClusterSpec, mut undeclared: Vec<String>) -> Vec<Str
         .any(|it| !it.include_ca && (it.key_file.is_some() || it.credentials_file.is_some()))
     {
         tasks.push(
-            "Replace the keys and credentials under [backup] (docs/guides/backup/destinations.md)."
+            "Replace the keys and credentials under [backup] (docs/backups/destinations.md)."
                 .to_owned(),
         );
     }

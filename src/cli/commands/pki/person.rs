@@ -59,7 +59,7 @@ fn warn_of_demotion(
     let remedy = if found.renews() {
         format!("run:\n  etcd-manager pki revoke {name}\n  {}", new.renewal_command())
     } else {
-        "follow docs/guides/change/certificates.md#replace-the-ca-offline".to_owned()
+        "follow docs/access/certificates.md#replace-the-ca-offline".to_owned()
     };
     ui.error(&format!(
         "warning: the earlier {} certificate of {name} stays valid for {} days\nTo end that access, {remedy}",

@@ -15,7 +15,7 @@ pub(crate) enum AcceptedLoss {
     Any,
 }
 
-/// The document of `recover --dry-run --output json` (docs/reference/recovery.md). Older agents omit some fields.
+/// The document of `recover --dry-run --output json` (docs/operations/recovery.md). Older agents omit some fields.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Plan {
@@ -116,7 +116,7 @@ impl Plan {
         if !blockers.is_empty() {
             let blockers = blockers.join("; ");
             return Err(format!(
-                "{blockers}. See \"Objections\" in docs/reference/recovery.md for remedies"
+                "{blockers}. See \"Objections\" in docs/operations/recovery.md for remedies"
             ));
         }
         // Only a recovery that reads backups can raise an objection. Older agents do neither.

@@ -26,8 +26,7 @@ use super::{
     snapshot_file,
     verdict::{Situation, with_lost},
 };
-use crate::options::offline_key;
-use crate::ui::Ui;
+use crate::{options::offline_key, ui::Ui};
 
 /// How long the agents may take to elect a leader and take over their nodes in a new control group.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
@@ -370,7 +369,7 @@ fn not_lost(node: &str, lost: &Lost, plan: &Plan) -> Option<String> {
             return format!("{node} is not lost: its host responds, and the cluster has a quorum. Run `etcd-manager status` for the next step");
         }
         format!(
-            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`. {MAY_SERVE}. If the host was reinstalled, see docs/reference/recovery.md#special-cases",
+            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`. {MAY_SERVE}. If the host was reinstalled, see docs/operations/recovery.md#special-cases",
             voter.reason
         )
     })

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use agent::layout::{Page, Tone, WIDTH};
-use base::shown_bytes;
+use base::{
+    layout::{Page, Tone, WIDTH},
+    shown_bytes,
+};
 use host::problem::Severity;
 use ops::{
     endpoints::EndpointOptions,

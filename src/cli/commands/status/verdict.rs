@@ -1,6 +1,7 @@
 //! Rates a status document for `--check` and `--wait`. Pure.
 
-use agent::{StatusReport, layout::printable};
+use agent::StatusReport;
+use base::layout::printable;
 use host::problem::{ProblemCode, Severity};
 
 use crate::overview::{Level, answers};

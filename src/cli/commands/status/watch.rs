@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use agent::{
-    StatusReport, StatusView,
+use agent::{StatusReport, StatusView};
+use base::{
     layout::{Page, Tone, WIDTH, printable},
+    shown_bytes,
 };
-use base::shown_bytes;
 use ops::{
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},

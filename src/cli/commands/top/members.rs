@@ -151,7 +151,7 @@ fn cell(frame_data: FrameData<'_>, member: &MemberReport, column: Column) -> Lin
             vec![span(&filled, theme.style(quota_level(percent))), span(&empty, DIM)].into()
         }),
         Column::Version => member.version.as_deref().map(name),
-        Column::Uptime => plain(member.uptime_s.map(agent::layout::duration)),
+        Column::Uptime => plain(member.uptime_s.map(base::layout::duration)),
     };
     let is_graphic = matches!(column, Column::Trend | Column::QuotaBar);
     line.unwrap_or_else(|| span(if is_graphic { "" } else { "-" }, DIM).into())

@@ -1,6 +1,7 @@
 //! The content of the scrolling pages: status, details, plan, events, clients, log and help. Pure.
 
-use agent::{StatusReport, StatusView, layout::printable};
+use agent::{StatusReport, StatusView};
+use base::layout::printable;
 use control::Event;
 use ratatui::text::{Line, Span};
 use serde_json::{Map, Value};

@@ -1,7 +1,7 @@
 //! The colours and symbols that the terminal supports. All text reaches the screen through
 //! [`span`], which removes control characters.
 
-use agent::layout::{printable, wrap};
+use base::layout::{printable, wrap};
 use ratatui::{
     style::{Color, Modifier, Style},
     text::{Line, Span},

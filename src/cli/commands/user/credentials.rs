@@ -34,7 +34,7 @@ use crate::{
 const CERTIFICATE: &str = "client.pem";
 const TLS_FILES: [&str; 3] = [BUNDLE_FILE, CERTIFICATE, "client-key.pem"];
 const PATRONI_FILE: &str = "patroni.yml";
-const APPLICATIONS_GUIDE: &str = "docs/guides/integrations/applications.md";
+const APPLICATIONS_GUIDE: &str = "docs/applications/tested.md";
 /// The start of the comment in [`VARIABLES_FILE`] that records `--install-dir`, as a JSON string.
 const INSTALL_IN: &str = "# Install this directory as ";
 

@@ -1,6 +1,7 @@
 //! `user list`: prints the users with their roles and access.
 
-use agent::{UserList, UserRow, layout::printable};
+use agent::{UserList, UserRow};
+use base::layout::printable;
 use clap::Args;
 use ops::{
     connect,
@@ -15,11 +16,11 @@ use crate::{
     ui::Ui,
 };
 
-pub(super) const NOT_ENFORCED: &str = "warning: authentication is off, so prefixes are not enforced: every client can read and write all keys. Once each client has a user, set `enabled = true` under [auth] and run `etcd-manager apply` (docs/guides/setup/authentication.md)";
+pub(super) const NOT_ENFORCED: &str = "warning: authentication is off, so prefixes are not enforced: every client can read and write all keys. Once each client has a user, set `enabled = true` under [auth] and run `etcd-manager apply` (docs/access/authentication.md)";
 
 #[derive(Debug, Args)]
 pub(super) struct List {
-    /// Output format; docs/guides/setup/authentication.md describes the JSON
+    /// Output format; docs/access/authentication.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]

@@ -94,7 +94,7 @@ pub(super) async fn run(
     for user in old.iter().copied().chain([newest]) {
         if generation::is_managers(spec, user) {
             let text = format!(
-                "cannot rotate {user}: the manager needs this user\nTo change its password, see docs/guides/setup/authentication.md"
+                "cannot rotate {user}: the manager needs this user\nTo change its password, see docs/access/authentication.md"
             );
             return Err(Failure::new(REFUSED, text));
         }

@@ -1,4 +1,4 @@
-//! The result of `backup usage`, which is also its JSON document (docs/guides/monitor/usage.md). Pure.
+//! The result of `backup usage`, which is also its JSON document (docs/monitoring/usage.md). Pure.
 
 use backup::{KeyUsage, RevisionGap, UsageCounts, UsageQuery, UsageRow};
 use serde::Serialize;

@@ -11,7 +11,7 @@ use super::{PlainMember, Plan, check_ready, directory, refused};
 use crate::{host_files::write_file, outcome::Failure};
 
 const INTRODUCTION: &str = "Copy this directory to its host, and run the commands in it as root.
-Finish each step on all hosts before the next. See docs/reference/eject.md.
+Finish each step on all hosts before the next. See docs/hosts/eject.md.
 
 1. On the workstation. With `renew = true`, first set `lifetime = \"365d\"` under [tls], run
    `etcd-manager apply`, and wait until `etcd-manager status --output json` shows the new expiry.

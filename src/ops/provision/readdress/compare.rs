@@ -22,7 +22,7 @@ pub(super) enum Refusal {
     #[error("node {node} still has its old address in {url}")]
     OldUrl { node: String, url: String },
     #[error(
-        "most hosts keep their addresses, so the cluster can keep its quorum. Use `etcd-manager member move --keep-data` (docs/guides/change/addresses.md)"
+        "most hosts keep their addresses, so the cluster can keep its quorum. Use `etcd-manager member move --keep-data` (docs/changes/addresses.md)"
     )]
     Minority,
 }

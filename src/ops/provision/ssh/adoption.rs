@@ -223,7 +223,7 @@ impl Adoption<'_> {
             return Ok(());
         }
         Err(format!(
-            "the spec has managed certificates, but {} does not hold the member's CA with its key. Run the command in the cluster's original directory, or recover that from the backups (docs/reference/eject.md#manage-it-again)",
+            "the spec has managed certificates, but {} does not hold the member's CA with its key. Run the command in the cluster's original directory, or recover that from the backups (docs/hosts/eject.md#manage-it-again)",
             shown(&dir)
         ))
     }
@@ -303,7 +303,7 @@ impl Adoption<'_> {
             }
         }
         let unsupported = |errors| {
-            let advice = "Set the agents up manually (docs/guides/setup/adopt.md)";
+            let advice = "Set the agents up manually (docs/start/adopt.md)";
             Failure::new(
                 REFUSED,
                 format!("cannot adopt this cluster with --ssh. {advice}\n{errors}"),

@@ -155,7 +155,7 @@ impl Findings {
             let Some((_, error)) = failed().next() else { continue };
             let names = failed().map(|(name, _)| name).collect::<Vec<_>>().join(", ");
             let text = format!(
-                "{address} cannot be reached from {names}: {error}. Open the port in the firewall (docs/reference/ports.md)"
+                "{address} cannot be reached from {names}: {error}. Open the port in the firewall (docs/hosts/ports.md)"
             );
             self.add(is_required, text);
         }

@@ -43,7 +43,7 @@ pub(super) fn agent_state(
         (Some(_), Err(_), _) if is_waiting => Ok(AgentState::New),
         (_, Ok(()), _) => Ok(AgentState::Running),
         (Some(_), Err(reason), true) => Err(format!(
-            "its agent is running, but does not answer this machine ({reason}). Open the agent port to this machine, and check that the host belongs to this cluster. If it was removed before a CA rotation, first run `etcd-manager join --again` there with a new token (docs/guides/setup/join.md#reuse-a-removed-host)"
+            "its agent is running, but does not answer this machine ({reason}). Open the agent port to this machine, and check that the host belongs to this cluster. If it was removed before a CA rotation, first run `etcd-manager join --again` there with a new token (docs/hosts/join.md#reuse-a-removed-host)"
         )),
         (Some(_), Err(_), false) => Ok(AgentState::Stopped),
         (None, Err(_), true) => Err(
@@ -51,7 +51,7 @@ pub(super) fn agent_state(
         ),
         (None, Err(_), false) if can_enrol => Ok(AgentState::New),
         (None, Err(_), false) => Err(
-            "it has no agent, and --ssh can enrol a host only if the spec has `renew = true` under [tls], as `etcd-manager init` writes it, or on the machine that ran `adopt --ssh`. Set that key, or set the host up manually (docs/guides/setup/manual-setup.md)".to_owned(),
+            "it has no agent, and --ssh can enrol a host only if the spec has `renew = true` under [tls], as `etcd-manager init` writes it, or on the machine that ran `adopt --ssh`. Set that key, or set the host up manually (docs/hosts/manual-setup.md)".to_owned(),
         ),
     }
 }
@@ -123,7 +123,7 @@ pub(super) fn work(
         }
     };
     if work.restarts && !survey.has_service {
-        return Err("its agent is not installed as a service, so --ssh cannot restart it. Install the service (docs/guides/setup/service.md), or run the command without --ssh".to_owned());
+        return Err("its agent is not installed as a service, so --ssh cannot restart it. Install the service (docs/hosts/service.md), or run the command without --ssh".to_owned());
     }
     Ok(work)
 }
@@ -133,11 +133,11 @@ pub(super) fn work(
 pub(super) fn too_old(reads: u32, log: Option<u32>, spec: u32) -> Option<&'static str> {
     if log > Some(reads) {
         return Some(
-            "the programs to install cannot read the cluster's records, because it has used a newer feature (docs/reference/earlier-builds.md). `init` sets some: `fit-disk` needs 1.2, and `restart-hung-after` and `compact-percent` need 1.1. Removing a feature does not help. Keep the installed programs, or pass `--programs DIR` with a newer build",
+            "the programs to install cannot read the cluster's records, because it has used a newer feature (docs/guarantees/earlier-builds.md). `init` sets some: `fit-disk` needs 1.2, and `restart-hung-after` and `compact-percent` need 1.1. Removing a feature does not help. Keep the installed programs, or pass `--programs DIR` with a newer build",
         );
     }
     (spec > reads).then_some(
-        "the programs to install cannot read a key of the spec (docs/reference/earlier-builds.md). Run their `etcd-manager check` to find it, or pass `--programs DIR` with a newer build",
+        "the programs to install cannot read a key of the spec (docs/guarantees/earlier-builds.md). Run their `etcd-manager check` to find it, or pass `--programs DIR` with a newer build",
     )
 }
 

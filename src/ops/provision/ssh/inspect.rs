@@ -126,7 +126,7 @@ impl<'a> Inspection<'a> {
                 host.fail(&problem);
             } else if log.is_none() && !host.is_new() && reads < control::ENTRY_VERSION {
                 let text = "no agent reports whether these older programs can read the cluster's \
-                    records (docs/reference/earlier-builds.md)";
+                    records (docs/guarantees/earlier-builds.md)";
                 host.findings.warnings.push(text.to_owned());
             }
         }
@@ -177,7 +177,10 @@ impl<'a> Inspection<'a> {
             state = AgentState::New;
         }
         if self.setup.is_adoption && !survey.has_systemd {
-            return Err("`adopt --ssh` needs systemd. Set the agents up manually (docs/guides/setup/adopt.md)".to_owned());
+            return Err(
+                "`adopt --ssh` needs systemd. Set the agents up manually (docs/start/adopt.md)"
+                    .to_owned(),
+            );
         }
         match decide::select(&survey, self.programs) {
             Ok(programs) => {
@@ -302,7 +305,7 @@ impl<'a> Inspection<'a> {
                 host.findings.warnings.extend(work.warning.clone());
                 if work.installs && host.survey.has_fapolicyd {
                     let text = "fapolicyd is running and may deny the new programs; add them to its \
-                        trusted files afterwards (docs/guides/setup/hardened-hosts.md)";
+                        trusted files afterwards (docs/hosts/hardened-hosts.md)";
                     host.findings.warnings.push(text.to_owned());
                 }
                 host.work = work;

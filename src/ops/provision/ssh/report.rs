@@ -6,7 +6,7 @@ use spec::ClusterSpec;
 use super::{decide::AgentState, inspect::Host};
 use crate::reporter::{Output, Reporter};
 
-/// The plan for one host. docs/guides/setup/ssh.md describes the JSON.
+/// The plan for one host. docs/hosts/ssh.md describes the JSON.
 #[derive(Debug, Serialize)]
 pub struct HostPlan {
     pub(super) host: String,

@@ -27,7 +27,7 @@ pub(super) async fn check(spec: &ClusterSpec, host: &str) -> Option<String> {
     let address = agent_address(spec, host);
     let error = tunnel::check(&tunnel::user(&address)?, &address).await.err()?;
     Some(format!(
-        "{address} cannot be reached from this machine, and is {error}. Open the port in the firewall, or allow TCP forwarding and a login without a prompt (docs/guides/setup/ssh.md#jump-hosts)"
+        "{address} cannot be reached from this machine, and is {error}. Open the port in the firewall, or allow TCP forwarding and a login without a prompt (docs/hosts/ssh.md#jump-hosts)"
     ))
 }
 

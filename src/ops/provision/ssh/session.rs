@@ -166,7 +166,7 @@ impl Session {
                 let advice = if PASSWORD.get().is_some() {
                     "Check the password, and that sudoers lets the user run `sh` without `requiretty`"
                 } else {
-                    "If sudo needs a password, use a terminal or pass `--sudo-password-file FILE`. For other causes, see docs/guides/setup/ssh.md#sudo"
+                    "If sudo needs a password, use a terminal or pass `--sudo-password-file FILE`. For other causes, see docs/hosts/ssh.md#sudo"
                 };
                 SshError::Sudo { user: self.user.clone(), stderr, advice }
             }

@@ -5,10 +5,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{
-    doctor::{Check, Finding},
-    layout::printable,
-};
+use agent::doctor::{Check, Finding};
+use base::layout::printable;
 use futures::future::join_all;
 use host::problem::{Problem, ProblemCode};
 use tls::{Certificate, Roots};

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{doctor::metrics::Metrics, layout::printable};
-use base::MemberId;
+use agent::doctor::metrics::Metrics;
+use base::{MemberId, layout::printable};
 use futures::future::join_all;
 use host::problem::{Problem, ProblemCode};
 

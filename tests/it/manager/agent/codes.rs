@@ -1,4 +1,4 @@
-//! Exit statuses of rejected commands (docs/reference/exit-codes.md). A rejected command changes nothing.
+//! Exit statuses of rejected commands (docs/commands/exit-codes.md). A rejected command changes nothing.
 
 use anyhow::{Result, ensure};
 
@@ -59,7 +59,7 @@ fn explain_prints_the_page_that_a_diagnostic_points_to() -> Result<()> {
     ensure!(checked.err.contains("`etcd-manager explain E-SPEC-03`"), "{checked:?}");
     let page = managed.run(&["explain", "E-SPEC-03"])?;
     assert_eq!(page.code, 0, "{page:?}");
-    assert_eq!(page.out, include_str!("../../../../docs/reference/errors/E-SPEC-03.md"));
+    assert_eq!(page.out, include_str!("../../../../docs/errors/E-SPEC-03.md"));
     let cited = managed.run(&["explain", "docs/pki.md"])?;
     assert_eq!(cited.out, include_str!("../../../../docs/pki.md"));
     let changes = managed.run(&["explain", "CHANGELOG.md#110"])?;

@@ -61,7 +61,7 @@ fn an_s3_bucket_with_object_lock_takes_backups_and_gives_them_back() -> Result<(
 
 #[test]
 fn soak_the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<()> {
-    let manual = include_str!("../../../../docs/guides/backup/object-stores.md");
+    let manual = include_str!("../../../../docs/backups/object-stores.md");
     let policy = manual.split("```json").nth(1).and_then(|it| it.split("```").next());
     // Apply the two changes that the manual lists for SeaweedFS.
     let principal = r#"{"AWS": "arn:aws:iam::123456789012:user/etcd-backup"}"#;

@@ -29,8 +29,8 @@ impl Page {
     /// Starts both processes in the calling thread's network namespace.
     #[expect(clippy::disallowed_methods, reason = "the test starts the browser")]
     pub(super) fn open(spec: &Path, options: &[String]) -> Result<Self> {
-        let tools = oracle::cached("web/complete", "web-tools", "scripts/web")?;
-        let chromium = oracle::cached("web/chromium", "chromium", "scripts/web")?;
+        let tools = oracle::cached("web/complete", "web-tools", "scripts/fetch/web")?;
+        let chromium = oracle::cached("web/chromium", "chromium", "scripts/fetch/web")?;
         let scratch = tempfile::tempdir()?;
         let contexts = scratch.path().join("contexts.toml").display().to_string();
         let server = Process::start(

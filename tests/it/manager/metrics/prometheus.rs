@@ -27,7 +27,7 @@ pub(super) fn shipped(name: &str) -> PathBuf {
 
 /// The path of `prometheus` or `promtool`.
 pub(super) fn program(name: &str) -> Result<PathBuf> {
-    Ok(oracle::cached(&format!("prometheus/{name}"), "prometheus", "scripts/prometheus")?)
+    Ok(oracle::cached(&format!("prometheus/{name}"), "prometheus", "scripts/fetch/prometheus")?)
 }
 
 /// Replaces the values of these YAML keys, which must all occur.

@@ -1,4 +1,4 @@
-//! Follows "Replace an expired CA" in docs/guides/change/certificates.md.
+//! Follows "Replace an expired CA" in docs/access/certificates.md.
 
 use std::time::Duration;
 

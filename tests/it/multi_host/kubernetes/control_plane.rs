@@ -1,5 +1,5 @@
 //! A Kubernetes control plane host without a kubelet. kubeadm writes the static pod manifests, and
-//! their commands run as plain processes. `scripts/kubernetes` installs the programs.
+//! their commands run as plain processes. `scripts/fetch/kubernetes` installs the programs.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +35,7 @@ pub(super) struct ControlPlane<'a> {
 
 impl<'a> ControlPlane<'a> {
     pub(super) fn new(hosts: &'a Hosts) -> Result<Self> {
-        let mark = oracle::cached("kubernetes/complete", "kubernetes", "scripts/kubernetes")?;
+        let mark = oracle::cached("kubernetes/complete", "kubernetes", "scripts/fetch/kubernetes")?;
         let root = hosts.spec().with_file_name("");
         fs::create_dir_all(root.join("lib"))?;
         Ok(Self { hosts, programs: mark.with_file_name(""), root })

@@ -1,4 +1,4 @@
-//! Runs the kubeadm recipe of docs/guides/backup/recipes.md.
+//! Runs the kubeadm recipe of docs/backups/recipes.md.
 
 use anyhow::{Context, Result, ensure};
 
@@ -15,7 +15,7 @@ use crate::{
     packaging::manual::blocks,
 };
 
-const RECIPES: &str = include_str!("../../../../docs/guides/backup/recipes.md");
+const RECIPES: &str = include_str!("../../../../docs/backups/recipes.md");
 const SETTINGS: &str = "apiServer: {extraArgs: [{name: encryption-provider-config, value: /etc/kubernetes/enc/enc.yaml}]}";
 const ENCRYPT: &str = "mv kubeadm.yaml /etc/kubernetes; mkdir /etc/kubernetes/enc
 cat >/etc/kubernetes/enc/enc.yaml <<END

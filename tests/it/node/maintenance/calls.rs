@@ -171,7 +171,7 @@ async fn alarms_match_stock_etcd() -> Result<()> {
 /// Runs the manual's commands verbatim with both etcdctl versions, and against stock etcd too.
 #[tokio::test]
 async fn documented_commands_clear_a_full_quota() -> Result<()> {
-    let page = std::fs::read_to_string("docs/reference/space.md")?;
+    let page = std::fs::read_to_string("docs/changes/space.md")?;
     let (_, behind) = page.split_once("```sh\n").context("commands")?;
     let (commands, _) = behind.split_once("```").context("their end")?;
     for (kind, version) in

@@ -8,7 +8,7 @@
  */
 /** @typedef {{file: string, expires: string | null, days_left: number | null, warning: string | null}} Certificate */
 /**
- * @typedef {object} Member See docs/reference/status-json.md.
+ * @typedef {object} Member See docs/monitoring/status-json.md.
  * @property {string} name
  * @property {string} [host]
  * @property {string | null} zone
@@ -42,7 +42,7 @@
  * @property {{recorded_ms: number | null} | null} backup
  */
 /**
- * @typedef {object} ClusterEvent See docs/reference/events-json.md.
+ * @typedef {object} ClusterEvent See docs/monitoring/events-json.md.
  * @property {number} number
  * @property {number} at_ms
  * @property {string} kind
