@@ -3,6 +3,34 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+/// The paths that earlier releases cite, and their present pages. A page that has only changed its
+/// directory needs no entry, as long as no other page has its file name.
+const MOVED: &[(&str, &str)] = &[
+    ("backups.md", "backups/reference.md"),
+    ("guides/backup/backup.md", "handbook/backups.md"),
+    ("guides/backup/drill.md", "handbook/backups.md#run-a-drill"),
+    ("guides/backup/restore.md#restore-into-a-new-cluster", "backups/new-cluster.md"),
+    ("guides/change/certificates.md", "access/certificates.md"),
+    ("guides/change/daily.md", "commands/confirmations.md"),
+    ("guides/change/upgrades.md", "changes/upgrades.md"),
+    ("guides/integrations/applications.md", "applications/tested.md"),
+    ("guides/monitor/dashboard.md", "monitoring/dashboard.md"),
+    ("guides/repair/full-quota.md", "handbook/full-database.md"),
+    ("guides/repair/recover.md", "operations/recovery.md"),
+    ("handbook/colleagues.md#take-over-the-ca", "handbook/colleagues.md#work-with-the-offline-key"),
+    (
+        "handbook/colleagues.md#rotate-the-ca-and-the-backup-keys",
+        "handbook/colleagues.md#replace-every-secret",
+    ),
+    ("operations/backup.md", "handbook/backups.md"),
+    ("operations/certificates.md", "access/certificates.md"),
+    ("operations/daily.md", "commands/confirmations.md"),
+    ("operations/dashboard.md", "monitoring/dashboard.md"),
+    ("operations/full-quota.md", "handbook/full-database.md"),
+    ("operations/upgrades.md", "changes/upgrades.md"),
+    ("reference/backups.md", "backups/reference.md"),
+];
+
 /// The text of each page, by its path under `docs`. The changelog is `CHANGELOG.md`.
 #[derive(Clone, Default)]
 pub struct Manual(Arc<BTreeMap<&'static str, &'static [u8]>>);
@@ -26,19 +54,29 @@ impl Manual {
     }
 
     /// Finds the text for a path in a message, a runbook's URL, or an unambiguous link in another page.
+    /// The path may be one that an earlier release cites.
     /// An anchor selects a section. An unknown one, perhaps from an older agent, selects the whole page.
     pub fn find(&self, reference: &str) -> Option<&'static str> {
         let reference = reference.trim_end_matches(['.', ',', ')']);
-        let (path, anchor) = reference.split_once('#').unwrap_or((reference, ""));
+        let (path, anchor) = match reference.rsplit_once("docs/") {
+            Some((_, cited)) => follow_move(cited),
+            None => split_anchor(reference.trim_start_matches("../")),
+        };
+        self.text(path, anchor).or_else(|| {
+            let file_name = path.rsplit_once('/').map_or(path, |(_, name)| name);
+            let candidates = [path, file_name].map(|ending| self.paths_ending_in(ending));
+            self.text(candidates.iter().find(|paths| paths.len() == 1)?[0], anchor)
+        })
+    }
+
+    /// Finds the text for a name such as `restore`. Among pages of one name, the handbook comes
+    /// first and the internals last.
+    pub fn find_by_name(&self, name: &str) -> Option<&'static str> {
+        let (name, anchor) = split_anchor(name);
+        let paths = self.paths_ending_in(&format!("{name}.md")).into_iter();
         let path =
-            path.rsplit_once("docs/").map_or(path, |(_, rest)| rest).trim_start_matches("../");
-        let page = self.0.get(path).or_else(|| {
-            let ending = format!("/{path}");
-            let mut matching = self.0.iter().filter(|(name, _)| name.ends_with(&ending));
-            matching.next().filter(|_| matching.next().is_none()).map(|(_, page)| page)
-        })?;
-        let page = str::from_utf8(page).ok()?;
-        Some(section(page, anchor).unwrap_or(page))
+            paths.min_by_key(|it| (!it.starts_with("handbook/"), it.starts_with("internals/")))?;
+        self.text(path, anchor)
     }
 
     /// The first reference to a page in a message. The result needs no quoting in a shell.
@@ -48,11 +86,38 @@ impl Manual {
         words.find(|word| word.starts_with("docs/") && self.find(word).is_some())
     }
 
+    /// The paths whose last components are `ending`.
+    fn paths_ending_in(&self, ending: &str) -> Vec<&'static str> {
+        let suffix = format!("/{ending}");
+        self.0.keys().copied().filter(|path| *path == ending || path.ends_with(&suffix)).collect()
+    }
+
+    fn text(&self, path: &str, anchor: &str) -> Option<&'static str> {
+        let page: &'static [u8] = self.0.get(path).copied()?;
+        let page = str::from_utf8(page).ok()?;
+        Some(section(page, anchor).unwrap_or(page))
+    }
+
     /// Reads these pages from the repository.
     #[cfg(test)]
     pub(crate) fn of_pages(paths: &[&'static str]) -> Self {
         let read = |path| &*std::fs::read(format!("../../docs/{path}")).unwrap().leak();
         Self::new(paths.iter().map(|path| (*path, read(path))))
+    }
+}
+
+fn split_anchor(reference: &str) -> (&str, &str) {
+    reference.split_once('#').unwrap_or((reference, ""))
+}
+
+/// The path and anchor that replace a cited path, which may have an anchor.
+fn follow_move(cited: &str) -> (&str, &str) {
+    let (path, anchor) = split_anchor(cited);
+    let entry = MOVED.iter().find(|entry| entry.0 == cited || entry.0 == path);
+    match entry.map(|entry| split_anchor(entry.1)) {
+        Some((page, "")) => (page, anchor),
+        Some(page_and_anchor) => page_and_anchor,
+        None => (path, anchor),
     }
 }
 
@@ -96,6 +161,46 @@ mod tests {
         assert_eq!(manual.find("../../CHANGELOG.md#110"), Some("CHANGELOG.md"));
         for name in ["", "docs/", "books.md", "docs/../Cargo.toml", "a.svg"] {
             assert_eq!(manual.find(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_moved_page_is_found_by_its_file_name_unless_that_is_ambiguous() {
+        let paths = ["hosts/ssh.md", "a/top.md", "b/top.md", "handbook/backups.md"];
+        let manual = Manual::new(paths.map(|path| (path, path.as_bytes())));
+        assert_eq!(manual.find("docs/old/ssh.md"), Some("hosts/ssh.md"));
+        assert_eq!(manual.find("docs/old/top.md"), None);
+        // A link in another page is not a path of an earlier release.
+        assert_eq!(manual.find("backups.md"), Some("handbook/backups.md"));
+    }
+
+    #[test]
+    fn a_name_prefers_the_handbook_and_avoids_the_internals() {
+        let paths = ["access/a.md", "handbook/a.md", "internals/b.md", "start/b.md", "spec.md"];
+        let manual = Manual::new(paths.map(|path| (path, path.as_bytes())));
+        assert_eq!(manual.find_by_name("a"), Some("handbook/a.md"));
+        assert_eq!(manual.find_by_name("access/a"), Some("access/a.md"));
+        assert_eq!(manual.find_by_name("b"), Some("start/b.md"));
+        assert_eq!(manual.find_by_name("spec#no-such"), Some("spec.md"));
+        for name in ["", "pec", "handbook"] {
+            assert_eq!(manual.find_by_name(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn every_page_that_a_release_cites_is_found() {
+        let summary: &'static str =
+            std::fs::read_to_string("../../docs/SUMMARY.md").unwrap().leak();
+        let links = summary.lines().filter_map(|it| it.rsplit_once("](")?.1.strip_suffix(')'));
+        let paths = Vec::from_iter(links.filter(|it| !it.is_empty()).chain(["SUMMARY.md"]));
+        let manual = Manual::of_pages(&paths);
+        for line in include_str!("manual/cited.txt").lines().filter(|it| !it.starts_with('#')) {
+            let (cited, present) = line.split_once(' ').unwrap_or((line, line));
+            let (path, anchor) = split_anchor(present);
+            let page = manual.text(path, "").expect(line);
+            let wanted = if anchor.is_empty() { page } else { section(page, anchor).expect(line) };
+            let is_found = manual.find(&format!("docs/{cited}")) == Some(wanted);
+            assert!(is_found, "{line}: add the cited path to MOVED");
         }
     }
 

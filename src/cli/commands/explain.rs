@@ -67,10 +67,10 @@ fn error_pages(manual: &Manual) -> impl Iterator<Item = &'static str> {
     manual.pages("errors/E-")
 }
 
-/// Finds a page by its error code, ignoring case, or by its path.
+/// Finds a page by its error code, ignoring case, or else by its path or name.
 fn page(manual: &Manual, name: &str) -> Result<&'static str, Failure> {
     let found = error_pages(manual).find(|page| heading(page).0.eq_ignore_ascii_case(name));
-    found.or_else(|| manual.find(name)).ok_or_else(|| {
+    found.or_else(|| manual.find(name)).or_else(|| manual.find_by_name(name)).ok_or_else(|| {
         let text = format!(
             "unknown code or page {name:?}; run `etcd-manager explain` to list the codes, or `etcd-manager explain docs/SUMMARY.md` to list the pages"
         );

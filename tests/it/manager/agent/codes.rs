@@ -62,6 +62,8 @@ fn explain_prints_the_page_that_a_diagnostic_points_to() -> Result<()> {
     assert_eq!(page.out, include_str!("../../../../docs/errors/E-SPEC-03.md"));
     let cited = managed.run(&["explain", "docs/pki.md"])?;
     assert_eq!(cited.out, include_str!("../../../../docs/pki.md"));
+    let named = managed.run(&["explain", "restore"])?;
+    assert_eq!(named.out, include_str!("../../../../docs/handbook/restore.md"));
     let changes = managed.run(&["explain", "CHANGELOG.md#110"])?;
     ensure!(changes.out.starts_with("## 1.1.0"), "{changes:?}");
     let list = managed.run(&["explain"])?;
