@@ -16,7 +16,13 @@ const SEARCHES = {
   restore: "handbook/restore.html",
 };
 /** Pages with images, wide tables or long words. At a phone's width, the handbook is checked too. */
-const WIDE_PAGES = ["index.html", "spec.html", "monitoring/metrics.html", "project/overview.html"];
+const WIDE_PAGES = [
+  "index.html",
+  "spec.html",
+  "monitoring/metrics.html",
+  "operations/problems.html",
+  "project/overview.html",
+];
 
 /** @typedef {import("playwright-core").Page} Page */
 

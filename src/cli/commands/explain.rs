@@ -32,26 +32,45 @@ pub(crate) fn run(arguments: &Explain, manual: &Manual, ui: &mut Ui) -> Result<O
     Ok(Outcome::Done)
 }
 
-/// The cells of each problem's row: code, severity, meaning, remedy and guide.
-fn problem_rows(manual: &Manual) -> impl Iterator<Item = [&'static str; 5]> {
-    let lines = manual.find(PROBLEMS).unwrap_or_default().lines();
-    let rows = lines.filter_map(|line| line.strip_prefix("| `")?.strip_suffix(") |"));
-    rows.filter_map(|row| {
-        let [code, severity, meaning, remedy, link] =
-            Vec::from_iter(row.split(" | ")).try_into().ok()?;
-        Some([code.strip_suffix('`')?, severity, meaning, remedy, link.split_once("](../")?.1])
-    })
+/// An entry of the page of problem codes.
+struct Entry {
+    code: &'static str,
+    severity: &'static str,
+    meaning: &'static str,
+    remedy: &'static str,
+    /// The target of the link to the guide, relative to that page.
+    guide: &'static str,
+}
+
+impl Entry {
+    /// Parses the text after a heading's marker: the code, a paragraph that starts with the
+    /// severity in bold, and one that ends with a link.
+    fn parse(text: &'static str) -> Option<Self> {
+        let mut paragraphs = text.lines().filter(|line| !line.is_empty());
+        let code = paragraphs.next()?.trim_matches('`');
+        let (severity, meaning) = paragraphs.next()?.strip_prefix("**")?.split_once(".** ")?;
+        let (remedy, link) = paragraphs.next()?.rsplit_once(" See [")?;
+        let guide = link.split_once("](")?.1.strip_suffix(").")?;
+        Some(Self { code, severity, meaning, remedy, guide })
+    }
+}
+
+fn problem_entries(manual: &Manual) -> impl Iterator<Item = Entry> {
+    let page = manual.find(PROBLEMS).unwrap_or_default();
+    page.split("\n### ").skip(1).filter_map(Entry::parse)
 }
 
 /// Describes a problem. The code may have the brackets with which `status` prints it.
 fn problem(manual: &Manual, code: &str) -> Option<String> {
     let code = code.trim_matches(['[', ']']);
-    let [code, severity, meaning, remedy, guide] =
-        problem_rows(manual).find(|row| row[0].eq_ignore_ascii_case(code))?;
+    let entry = problem_entries(manual).find(|it| it.code.eq_ignore_ascii_case(code))?;
+    let title = format!("{} ({})", entry.code, entry.severity.to_lowercase());
+    let guide = match entry.guide.strip_prefix("../") {
+        Some(path) => format!("See docs/{path}"),
+        None => format!("See docs/operations/{}", entry.guide),
+    };
     let mut page = Page::new(WIDTH, false);
-    for paragraph in
-        [&format!("{code} ({severity})"), meaning, remedy, &format!("See docs/{guide}")]
-    {
+    for paragraph in [title.as_str(), entry.meaning, entry.remedy, guide.as_str()] {
         page.gap();
         page.paragraph(paragraph, Tone::Plain);
     }
@@ -59,7 +78,7 @@ fn problem(manual: &Manual, code: &str) -> Option<String> {
 }
 
 fn problem_list(manual: &Manual) -> String {
-    problem_rows(manual).map(|[code, _, meaning, ..]| format!("{code:27}  {meaning}\n")).collect()
+    problem_entries(manual).map(|it| format!("{:27}  {}\n", it.code, it.meaning)).collect()
 }
 
 /// Each of these pages starts with the line `# CODE: title`.
@@ -138,6 +157,18 @@ mod tests {
             );
         }
         assert_eq!(problem_list(manual).lines().count(), ProblemCode::ALL.len());
+    }
+
+    #[test]
+    fn a_problem_cites_its_guide_by_the_full_path() {
+        let manual = &reference_pages();
+        for (code, guide) in [
+            ("no-quorum", "docs/handbook/disasters.md"),
+            ("clock-skew", "docs/operations/doctor.md"),
+        ] {
+            let text = problem(manual, code).unwrap();
+            assert!(text.trim_end().ends_with(guide), "{text}");
+        }
     }
 
     #[test]
