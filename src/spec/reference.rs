@@ -1,4 +1,4 @@
-//! Generates the key tables of docs/spec.md and docs/agent-toml.md. Tests fail if those pages are
+//! Generates the lists of keys in docs/spec.md and docs/agent-toml.md. Tests fail if those pages are
 //! stale.
 
 use crate::{flags::PRODUCT_DEFAULTS, keys::Table};
@@ -28,12 +28,14 @@ fn tables(tables: &[Table]) -> String {
             continue;
         }
         page += &format!("### `{}`\n\n", table.header());
-        page += "| key | type, unit | default | meaning |\n|---|---|---|---|\n";
         for key in table.keys() {
-            let kind = key.kind.describe();
-            page += &format!("| `{}` | {kind} | {} | {} |\n", key.name, key.default, key.meaning);
+            page += &format!("#### `{} {}`\n\n{}\n\n", table.header(), key.name, key.meaning);
+            page += &format!("- Type: {}\n", key.kind.describe());
+            page += &match key.default.strip_prefix("required") {
+                Some(condition) => format!("- Required{condition}\n\n"),
+                None => format!("- Default: {}\n\n", key.default),
+            };
         }
-        page.push('\n');
     }
     page
 }
