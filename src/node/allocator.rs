@@ -2,7 +2,7 @@
 
 /// Makes all threads share one malloc arena. By default glibc creates up to eight per core, and
 /// memory freed in one cannot serve another. With a thousand clients, that was a quarter of the
-/// member's memory (docs/etcd-node/performance.md).
+/// member's memory (docs/internals/tuning.md).
 ///
 /// Must be called before any other thread starts. Does nothing without glibc.
 pub fn share_one_arena() {
