@@ -1,4 +1,4 @@
-//! Checks that the manual's links and citations resolve, that its summary lists every page, and that the packages install it.
+//! Checks that the manual's links and citations resolve, that its summary lists every page by directory, and that the packages install it.
 
 use std::{
     collections::BTreeSet,
@@ -106,6 +106,45 @@ fn the_summary_lists_every_page_once() {
         let name = short(page);
         if listed.iter().filter(|link| format!("docs/{link}") == name).count() != 1 {
             faults.push(format!("{name}: list it exactly once in docs/SUMMARY.md"));
+        }
+    }
+    none(&faults);
+}
+
+/// The directories of the pages in each section of a summary. A section starts at the heading of a
+/// part, or at an entry without a page.
+fn section_directories(summary: &str) -> Vec<(&str, BTreeSet<&str>)> {
+    let mut sections = Vec::new();
+    for line in summary.lines() {
+        if line.starts_with("# ") || line.ends_with("]()") {
+            sections.push((line, BTreeSet::new()));
+        } else if let Some((_, target)) = line.rsplit_once("](")
+            && let Some((_, directories)) = sections.last_mut()
+        {
+            directories.insert(target.split_once('/').map_or(".", |(directory, _)| directory));
+        }
+    }
+    sections
+}
+
+#[test]
+fn sections_start_at_parts_and_at_entries_without_a_page() {
+    let summary =
+        "# A\n- [x](a/x.md)\n  - [y](a/b/y.md)\n- [B]()\n  - [x](b/x.md)\n  - [y](y.md)\n";
+    let wanted = [("# A", BTreeSet::from(["a"])), ("- [B]()", BTreeSet::from([".", "b"]))];
+    assert_eq!(section_directories(summary), wanted);
+}
+
+/// Users see these paths in messages.
+#[test]
+fn each_section_of_the_summary_uses_one_directory() {
+    let summary = read(&root().join("docs/SUMMARY.md"));
+    let mut faults = Vec::new();
+    for (section, directories) in section_directories(&summary) {
+        if directories.len() > 1 {
+            faults.push(format!(
+                "docs/SUMMARY.md: {section} uses {directories:?}: move its pages into one directory"
+            ));
         }
     }
     none(&faults);
