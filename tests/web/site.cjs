@@ -14,6 +14,10 @@ const SEARCHES = {
   "replace a dead host": "handbook/dead-host.html",
   "database space exceeded": "handbook/full-database.html",
   restore: "handbook/restore.html",
+  "restore snapshot": "handbook/restore.html",
+  "add node": "handbook/nodes.html",
+  "remove node": "handbook/nodes.html",
+  "fit-disk": "spec.html",
 };
 /** Pages with images, wide tables or long words. At a phone's width, the handbook is checked too. */
 const WIDE_PAGES = [
