@@ -86,6 +86,8 @@ old-system)
     ;;
 image)
     root=$2/rootfs url=http://localhost:2379
+    # With a read-only root, only /data is writable.
+    mount --bind -o ro "$root/tmp" "$root/tmp"
     mount_system
     # A container runtime supplies this file.
     echo '127.0.0.1 localhost' >"$root/etc/hosts"
