@@ -269,7 +269,8 @@ removals() {
 # The workstation reaches only host 4.
 jump() {
     start 1 2 3 4
-    printf 'Host 10.0.0.* !10.0.0.4\nProxyJump 10.0.0.4\n' >"$home/.ssh/config"
+    # An `ssh` that starts a master at this path fails.
+    printf 'Host 10.0.0.* !10.0.0.4\nProxyJump 10.0.0.4\nControlMaster no\nControlPath /missing/%%C\n' >"$home/.ssh/config"
     firewall 1 'ip saddr 10.0.0.9 drop'; firewall 2 'ip saddr 10.0.0.9 reject'
     firewall 3 'ip saddr 10.0.0.9 reject with icmp type host-unreachable'
     printf '%s\n' "printf 'caf\\351\\n'" >"$work/2/root/root/.bashrc"

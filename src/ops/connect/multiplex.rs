@@ -29,6 +29,8 @@ enum Sharing {
     Unchanged,
     /// A master at the user's `ControlPath`, where one may already be logged in.
     ConfiguredSocket,
+    /// The user starts the masters at their `ControlPath` by hand, so none may be left there.
+    ManualMaster,
     PrivateSocket,
 }
 
@@ -43,7 +45,9 @@ fn sharing(config: &str, log: &str) -> Sharing {
         Sharing::Unchanged
     } else if !has("controlpath") {
         Sharing::PrivateSocket
-    } else if has("controlmaster") && has("controlpersist") {
+    } else if !has("controlmaster") {
+        Sharing::ManualMaster
+    } else if has("controlpersist") {
         Sharing::Unchanged
     } else {
         Sharing::ConfiguredSocket
@@ -93,7 +97,20 @@ impl Connection {
         let Ok(Ok(output)) = timeout(CONFIG_MAX, command.output()).await else {
             return Sharing::Unchanged;
         };
-        sharing(&String::from_utf8_lossy(&output.stdout), &String::from_utf8_lossy(&output.stderr))
+        let config = String::from_utf8_lossy(&output.stdout);
+        let configured = sharing(&config, &String::from_utf8_lossy(&output.stderr));
+        if configured == Sharing::ManualMaster && !self.has_master().await {
+            return Sharing::PrivateSocket;
+        }
+        configured
+    }
+
+    /// Whether a master listens at the user's `ControlPath`.
+    async fn has_master(&self) -> bool {
+        let mut command = openssh::command(&self.user, false);
+        command.args(["-O", "check", "--", self.host.as_str()]).stdin(Stdio::null());
+        let result = timeout(CONFIG_MAX, command.output()).await;
+        matches!(result, Ok(Ok(output)) if output.status.success())
     }
 }
 
@@ -128,6 +145,8 @@ mod tests {
         let own = "controlmaster auto\ncontrolpath /a b\ncontrolpersist";
         assert_eq!(of(&format!("{own} no")), Sharing::ConfiguredSocket);
         assert_eq!(of(&format!("{own} 600")), Sharing::Unchanged);
+        let manual = "controlmaster false\ncontrolpath /a\ncontrolpersist 600";
+        assert_eq!(of(manual), Sharing::ManualMaster);
         assert_eq!(of(""), Sharing::Unchanged);
         assert_eq!(sharing("controlmaster false", "OpenSSH_7.4p1"), Sharing::Unchanged);
     }
