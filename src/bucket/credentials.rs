@@ -96,6 +96,10 @@ pub enum ConfigError {
         "{origin} has no credentials for this store; set {usual} (docs/backups/object-stores.md)"
     )]
     NoCredentials { origin: String, usual: &'static str },
+    #[error(
+        "{origin}: Google's `external_account` credentials are not supported. Use the key file of a service account, or set only GOOGLE_INSTANCE_CREDENTIALS=true on a machine in Google Cloud (docs/backups/object-stores.md)"
+    )]
+    ExternalAccount { origin: String },
     /// The client library rejected the settings.
     #[error("{origin}: {reason}")]
     Rejected { origin: String, reason: String },

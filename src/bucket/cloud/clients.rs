@@ -12,6 +12,7 @@ use object_store::{
     azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder},
     gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google},
 };
+use serde_json::Value;
 use spec::{StoreService, StoreUrl};
 use url::Url;
 
@@ -87,9 +88,11 @@ pub(super) fn build(
             for (key, value) in settings(credentials, &OF_GOOGLE)? {
                 builder = builder.with_config(key, value);
             }
-            Arc::new(
-                builder.with_bucket_name(&url.bucket).with_retry(retry).build().map_err(wrong)?,
-            )
+            let client = builder.with_bucket_name(&url.bucket).with_retry(retry).build();
+            if client.is_err() && credentials.settings.iter().any(is_external_account) {
+                return Err(ConfigError::ExternalAccount { origin: credentials.origin.clone() });
+            }
+            Arc::new(client.map_err(wrong)?)
         }
         StoreService::Azure => {
             let mut builder = MicrosoftAzureBuilder::new()
@@ -107,6 +110,19 @@ pub(super) fn build(
             )
         }
     })
+}
+
+/// Whether a setting holds or names credentials for Google's workload identity federation. The
+/// library reports those only as malformed JSON.
+fn is_external_account(setting: &Setting) -> bool {
+    let text = match setting.name.parse::<Google>() {
+        Ok(Google::ServiceAccountKey) => setting.value.clone(),
+        Ok(Google::ServiceAccount | Google::ApplicationCredentials) => {
+            fs::read_to_string(&setting.value).unwrap_or_default()
+        }
+        _ => return false,
+    };
+    serde_json::from_str::<Value>(&text).is_ok_and(|it| it["type"] == "external_account")
 }
 
 /// Makes every request name the bucket. In virtual-hosted style the library expects a custom endpoint
@@ -228,11 +244,13 @@ mod tests {
     fn missing_or_invalid_credentials_create_no_client() {
         let (id, secret) = (("AWS_ACCESS_KEY_ID", "i"), ("AWS_SECRET_ACCESS_KEY", "s"));
         let account = ("AZURE_STORAGE_ACCOUNT_NAME", "a");
+        let federated = ("GOOGLE_SERVICE_ACCOUNT_KEY", r#"{"type": "external_account"}"#);
         assert_eq!(built("s3://b", &[id, secret]), Ok(()));
         assert_eq!(built("az://b", &[account, ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5")]), Ok(()));
         for (url, lines, expected) in [
             ("s3://b", &[id][..], "no credentials"),
             ("gs://b", &[], "no credentials"),
+            ("gs://b", &[federated], "`external_account` credentials are not supported"),
             ("az://b", &[account, ("AZURE_CLIENT_ID", "c")], "no credentials"),
             ("s3://b", &[id, secret, ("AWS_ENDPONT_URL", "x")], "line 3 has an unknown setting"),
             ("s3://b", &[id, secret, ("AWS_ENDPOINT_URL", "minio:9000")], "https://HOST"),
