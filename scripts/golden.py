@@ -23,6 +23,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -54,6 +55,10 @@ def wait_for(description: str, condition: Callable[[], object]) -> None:
             failure = error
         time.sleep(0.3)
     raise TimeoutError(f"timed out waiting until {description}") from failure
+
+
+def agent_listens(host: int) -> bool:
+    return any(Path(f"h{host}").glob("**/agent.sock"))
 
 
 def spawn(*command: str) -> "subprocess.Popen[bytes]":
@@ -661,7 +666,7 @@ def record_production(output: Path) -> None:
         token = f"pki/tokens/{address(host)}.token"
         run(*on_host(host, MANAGER, "join", "--no-start", "--token-file", token))
         spawn(*on_host(host, MANAGER, "agent", "--config", "/etc/etcd-manager/agent.toml"))
-        wait_for(f"agent {host} runs", lambda: list(Path(f"h{host}").glob("**/agent.sock")))
+        wait_for(f"agent {host} runs", partial(agent_listens, host))
     run(MANAGER, "apply")
     control = Path("h15/var/lib/etcd-manager/agent/control")
     operate(control, target)

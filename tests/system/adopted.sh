@@ -6,6 +6,7 @@
 # SCENARIO is plain or secured. PROGRAMS is the directory of our three programs, and ETCD that of a stock etcd and etcdctl.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3")
+# shellcheck source=tests/system/containers.sh
 . "$(dirname "$0")/containers.sh"
 from=(--from /mnt/nas/etcd --key-file offline.key)
 restore=(restore --ssh root --key-file offline.key --confirm-lost)
@@ -80,7 +81,7 @@ secured() {
     done
     cp -r "$work/own" "$home"
     eventually "etcd serves" ctl 1 put key value
-    ctl 1 user add root:secret && ctl 1 auth enable || failed "enable authentication"
+    { ctl 1 user add root:secret && ctl 1 auth enable; } || failed "enable authentication"
     expect 0 adopt --endpoints https://10.0.0.1:2379 --ssh root --user root --password-file /etc/etcd/password
 
     # Without the workstation's copy of the password, neither `status` nor the drill promises a rebuild.

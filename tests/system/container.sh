@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2034,SC2154 # The sourcing script sets and reads variables.
 # Functions for a container that boots an init system as pid 1. Set `root` (a Debian root file system, which is not
 # modified) and `kind` (deb or rpm) before sourcing this file. The container is removed on exit.
 work=$(mktemp -d /var/tmp/em-container.XXXXXX)

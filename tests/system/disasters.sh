@@ -604,7 +604,7 @@ on_call() {
     rm "$home/etcd.tar.gz"
 
     wipe 3; start 4
-    expect 0 member move "$third" --host 10.0.0.4 --ssh root "${key[@]}" --yes
+    expect 0 member move "${third:?}" --host 10.0.0.4 --ssh root "${key[@]}" --yes
     check 1 2 4
 
     expect 0 ctl get /app/greeting -w fields; revision=$(awk '/"Revision"/ {print $3}' "$work/output")

@@ -1,5 +1,8 @@
 """Runs concurrent calls and watches on one connection of the asyncio client `aetcd`. argv[1] is the endpoint."""
-import asyncio, json, sys
+import asyncio
+import json
+import sys
+
 import aetcd
 
 

@@ -1,5 +1,9 @@
 """Exercises the Python client `etcd3`, and prints one line of JSON per result. argv[1] is the endpoint."""
-import io, json, sys, threading
+import io
+import json
+import sys
+import threading
+
 import etcd3
 import grpc
 

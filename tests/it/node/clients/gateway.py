@@ -1,5 +1,7 @@
 """Exercises the JSON gateway with the Python client `etcd3gw`. argv[1] is the endpoint, and argv[2] the API path."""
-import json, sys
+import json
+import sys
+
 import etcd3gw
 from etcd3gw.exceptions import Etcd3Exception
 
@@ -7,8 +9,13 @@ host, port = sys.argv[1].rsplit(":", 1)
 client = etcd3gw.client(host=host, port=int(port), timeout=20, api_path=f"/{sys.argv[2]}/")
 
 
+def plain(value):
+    if isinstance(value, (list, tuple)):
+        return [plain(item) for item in value]
+    return value.decode("latin-1") if isinstance(value, bytes) else value
+
+
 def say(what, *values):
-    plain = lambda v: v.decode("latin-1") if isinstance(v, bytes) else [plain(x) for x in v] if isinstance(v, (list, tuple)) else v
     print(json.dumps([what, *map(plain, values)], sort_keys=True), flush=True)
 
 

@@ -1,5 +1,9 @@
 """Exercises API v2 with the Python client `python-etcd`, which Patroni uses. argv[1] is the endpoint."""
-import json, sys, threading, time
+import json
+import sys
+import threading
+import time
+
 import etcd
 
 host, port = sys.argv[1].rsplit(":", 1)
@@ -61,7 +65,7 @@ say("expiry", expired.action, expired.key, expired.modifiedIndex)
 events = client.eternal_watch("/events", index=expired.modifiedIndex + 1, recursive=True)
 writer = threading.Thread(target=lambda: [client.write(f"/events/{n}", n) for n in range(3)])
 writer.start()
-say("events", [(event.key, event.value) for event, _ in zip(events, range(2))])
+say("events", [(event.key, event.value) for event, _ in zip(events, range(2), strict=False)])
 writer.join()
 
 holder, waiter = etcd.Lock(client, "job"), etcd.Lock(client, "job")
