@@ -115,7 +115,7 @@ impl Managed {
 
 impl Drop for Managed {
     fn drop(&mut self) {
-        if let Err(error) = self.run(&["stop", "--agent"]) {
+        if let Err(error) = self.run(&["stop", "--with-agent"]) {
             report::progress(&format!("stop after the measurement: {error}"));
         }
     }

@@ -12,7 +12,10 @@ mod restart;
 use std::{sync::Arc, time::Duration};
 
 use control::{ControlError, ControlState, Entry, HookCall, Task};
-use host::{CONVERSION_MAX, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, hook_of, run_hook};
+use host::{
+    CONVERSION_MAX, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, MemberState, hook_of,
+    run_hook,
+};
 use plan::{Action, Fact, Health, Observation};
 use spec::{ClusterSpec, DataPaths, Launch, Lineage};
 use supervise::hook;
@@ -219,7 +222,8 @@ impl Step<'_> {
                 source: Box::new(error),
             })?;
         }
-        Ok(format!("started {} nodes of cluster {uuid}", nodes.len()))
+        let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+        Ok(format!("started {} {noun} of cluster {uuid}", nodes.len()))
     }
 
     /// Starts a node. `paths` and `launch` override the spec's directories and configuration.
@@ -456,10 +460,10 @@ fn fatal_state(report: &MemberReport) -> Option<StepError> {
             |end| format!("{} ({})", end.text, end.remedy),
         )
     };
-    let reason = match report.state.as_str() {
-        "crash-loop" => format!("crash loop: {}", end()),
-        "stopped" | "held" | "removed" => end(),
-        "foreign" | "unknown" => report.reason.clone().unwrap_or_default(),
+    let reason = match report.state {
+        MemberState::CrashLoop => format!("crash loop: {}", end()),
+        MemberState::Stopped | MemberState::Held | MemberState::Removed => end(),
+        MemberState::Foreign | MemberState::Unknown => report.reason.clone().unwrap_or_default(),
         _ => return None,
     };
     Some(StepError::NodeDown { node: report.name.clone(), reason })

@@ -13,6 +13,7 @@ use spec::ClusterSpec;
 
 use self::evidence::{Evidence, OUTAGES_MIN, pairs};
 use crate::{cluster::host_answer::HostAnswer, quorum_loss::voters};
+use supervise::Cause;
 
 /// A link with this many recent losses is unstable.
 const LOSSES_MIN: usize = 8;
@@ -78,7 +79,7 @@ fn crashing(evidence: &Evidence<'_>, node: &str) -> Option<Problem> {
         (evidence.vitals(node)?.crashes, evidence.report(node)?.last_exit.as_ref()?);
     let (mut text, mut remedy) =
         (format!("it crashed {count} times in the last minute"), "read its log".to_owned());
-    if last.cause != "stopped" {
+    if !last.is(Cause::Stopped) {
         text = format!("{text}; last exit: {}", last.text);
         remedy = format!("{}. To read its log, run", last.remedy);
     }

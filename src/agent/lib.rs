@@ -75,20 +75,24 @@ pub use error::AgentError;
 pub use escape::escape_controls;
 pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use group_membership::catch_up::STATE_IS_BEHIND;
+pub use group_membership::succession::GroupVerdict;
 pub use health::tolerance_with_links;
 pub use hosts::observe_left_behind;
-pub use recovery::{snapshot::SnapshotRecipe, view::LossView};
+pub use recovery::{
+    snapshot::SnapshotRecipe,
+    view::{Conclusion, LossView, VoterClass},
+};
 pub use requests::drain::{DRAIN_INTERRUPTS, DRAIN_INTERRUPTS_CODE};
 pub use requests::protection::{REVIEWED, review};
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
+#[cfg(feature = "testing")]
+pub use status::fixtures;
 pub use status::rebuild::RebuildReport;
 pub use status::{
-    Advice, DrainReport, StatusReport,
-    client_certificates::ClientCertificateReport,
-    client_ports::is_loopback,
-    members::clear_stale_leaders,
-    table::{StatusView, status_table},
+    Advice, BackupReport, DrainReport, StatusReport, UnconfirmedRestartReport,
+    client_certificates::ClientCertificateReport, client_ports::is_loopback,
+    members::clear_stale_leaders, problems::host_of, space::is_quota_full,
     warnings::warnings_from_api,
 };
 pub use task_set::BLOCKING_THREAD;

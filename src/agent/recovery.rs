@@ -84,7 +84,7 @@ pub(crate) async fn evidence(
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let in_progress = cluster.control.state().recovery.as_ref().map_or(0, |recovery| recovery.id);
-    // `--confirm-lost` is ignored if the cluster has a quorum or a recovery is in progress.
+    // `--lost` is ignored if the cluster has a quorum or a recovery is in progress.
     let is_needed = in_progress == 0 && observation.members.known().is_none();
     let confirmed = if is_needed { confirmed } else { &[] };
     let (preview, mut refused) = match confirm(cluster, &spec, preview.clone(), confirmed).await {

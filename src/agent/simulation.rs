@@ -32,7 +32,6 @@ use self::{
     operator::{Operator, Withheld},
     world::World,
 };
-use crate::status::table::{StatusView, status_table};
 
 /// The result of one schedule.
 struct Report {
@@ -89,9 +88,9 @@ fn run_script(
 
 /// The true state, the history of the advice, and the last status that the operator has read.
 fn circumstances(world: &World) -> String {
-    let view = StatusView { is_wide: true, ..StatusView::default() };
     let status = world.last_status.as_ref().map(|it| {
-        format!("status of {}, after {:?}:\n{}", it.agent.host, it.last, status_table(it, &view))
+        let (host, problems, next) = (&it.agent.host, it.problems(), it.next_step());
+        format!("status of {host}, after {:?}:\n{problems:#?}\n{next:?}", it.last)
     });
     format!("{world:?}\n{}\n{}", world.advice.join("\n"), status.unwrap_or_default())
 }

@@ -1,5 +1,5 @@
-//! The output of `status`: a stable JSON document (docs/monitoring/status-json.md), and its rendering as a
-//! table. Fields that end in `_ms` are Unix times in milliseconds unless noted otherwise.
+//! The document of `status`, whose JSON is stable (docs/monitoring/status-json.md). Fields that end in
+//! `_ms` are Unix times in milliseconds unless noted otherwise.
 
 mod accounts;
 pub(crate) mod advice;
@@ -22,17 +22,19 @@ pub(crate) mod rebuild;
 mod recovery;
 mod restorable;
 mod situation;
-mod space;
-pub(crate) mod table;
+pub(crate) mod space;
 mod unmanaged;
 pub(crate) mod warnings;
 mod zones;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod fixtures;
 #[cfg(test)]
 mod tests;
 
+use control::EventOutcome;
 use host::{
-    CertificateReport, ComparisonReport, MemberReport,
+    CertificateReport, ComparisonReport, MemberHealth, MemberReport, RaftRole,
     problem::{Problem, Remedy},
 };
 use serde::{Deserialize, Serialize};
@@ -156,7 +158,8 @@ impl StatusReport {
     /// Whether no leader agent answers. Only it knows the content of the object stores.
     #[must_use]
     pub fn lacks_leader_agent(&self) -> bool {
-        self.agents_lack_quorum() || self.hosts.iter().any(|it| it.role == "leader" && !it.answers)
+        self.agents_lack_quorum()
+            || self.hosts.iter().any(|it| it.role == RaftRole::Leader && !it.answers)
     }
 
     /// Sets `next` and `advice`.
@@ -174,10 +177,12 @@ impl StatusReport {
         }
     }
 
-    fn unknown_voters(&self) -> u32 {
+    /// The number of voters whose health is unknown.
+    #[must_use]
+    pub fn unknown_voters(&self) -> u32 {
         // Older agents omit `non_voting`, but give no member ID for a node on a lost host.
         let voters = self.members.iter().filter(|it| it.id.is_some() && !it.non_voting);
-        let unknown = voters.filter(|it| it.health == "unknown");
+        let unknown = voters.filter(|it| it.health == MemberHealth::Unknown);
         let not_healthy = self.quorum.voters.saturating_sub(self.quorum.healthy);
         u32::try_from(unknown.count()).unwrap_or(u32::MAX).min(not_healthy)
     }
@@ -192,23 +197,12 @@ pub struct Advice {
     pub command: Option<String>,
 }
 
-impl Advice {
-    /// Keeps the command apart from the text, even if it has a precondition.
-    fn apart(remedy: &Remedy) -> Self {
-        Self {
-            text: remedy.text.clone(),
-            command: remedy.command.as_ref().map(ToString::to_string),
-        }
-    }
-}
-
 /// The result of the last request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRequest {
     /// `converge`, `stop`, `start` or `restart`.
     pub goal: String,
-    /// `reached`, `failed`, `refused`, `held`, `deferred` or `postponed`.
-    pub outcome: String,
+    pub outcome: EventOutcome,
     pub reason: String,
     /// The node whose change failed and was rolled back.
     #[serde(default)]
@@ -329,9 +323,8 @@ pub struct HostReport {
     /// The highest control entry version that the agent supports; 0 if unknown.
     #[serde(default)]
     pub entry_version: u32,
-    /// The role in the control group: `leader`, `follower`, `learner`, or `none` before it has
-    /// joined.
-    pub role: String,
+    /// The role in the control group.
+    pub role: RaftRole,
     /// Whether the reporting agent can reach it.
     pub answers: bool,
     /// Whether it answers the command although `answers` is false. Set by the command.

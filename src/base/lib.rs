@@ -15,6 +15,7 @@ mod ids;
 pub mod layout;
 pub mod limits;
 pub mod metrics;
+mod open_enum;
 pub mod shell;
 mod size;
 mod table;

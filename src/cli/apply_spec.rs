@@ -6,8 +6,9 @@ use host::problem::ProblemCode;
 use ops::{
     ca_archive,
     certificates::{self, Contact},
-    connect::{self, CurrentSpec, old_agent, options::AgentOptions, ssh_user},
+    connect::{self, CurrentSpec, old_agent, options::AgentOptions},
     environment::Environment,
+    invocation::Invocation,
     outcome::{Failure, NO_QUORUM, OK, Outcome, REFUSED},
     planning::{RenderedPlan, plan_of, source},
     provision::{
@@ -118,7 +119,7 @@ pub(crate) async fn apply_loaded(
             && let Err(failure) =
                 Box::pin(names::update(before, &loaded.spec, environment, ui)).await
         {
-            ui.error(&format!("warning: the hosts' certificates may not match `extra-names`: {}\nFix the cause, then run `etcd-manager apply` again", failure.text));
+            ui.warning(&format!("the hosts' certificates may not match `extra-names`: {}\nFix the cause, then run `etcd-manager apply` again", failure.text));
         }
         Box::pin(certificates::register(&mut agent, &loaded.spec.source, contact, environment, ui))
             .await;
@@ -150,7 +151,7 @@ pub(crate) async fn await_departures(
             status.problems().into_iter().find(|it| it.code == ProblemCode::HostLeaving)
     {
         if tokio::time::Instant::now() >= deadline {
-            return ui.error(&format!("warning: {leaving}"));
+            return ui.warning(&leaving.to_string());
         }
         tokio::time::sleep(DEPARTURE_MAX / 30).await;
     }
@@ -184,7 +185,7 @@ pub(crate) async fn preview(
     let (prepared, plan) = planned?;
     let shown = match (setup.output, &plan) {
         (Output::Text, Some(plan)) => {
-            ssh_user::fill(&plan.text_for(ui), &ssh_user::option(&loaded.spec.name))
+            Invocation::over_ssh(&loaded.spec.name).complete_quoted(&plan.text_for(ui))
         }
         (Output::Text, None) => NOT_PLANNED.to_owned(),
         (Output::Json, Some(plan)) if prepared.hosts.is_empty() => plan.json.clone(),

@@ -3,6 +3,8 @@
 
 mod examples;
 mod groups;
+mod headings;
+pub(crate) mod suggestions;
 
 #[cfg(test)]
 mod tests;
@@ -35,6 +37,6 @@ pub(crate) struct Arguments {
 #[must_use]
 pub fn command() -> clap::Command {
     let program = sudo_password::add_to(offline_key::add_to(Arguments::command()));
-    let program = examples::add_to(program, "");
+    let program = examples::add_to(headings::add_to(program), "");
     groups::add_to(program, &clap::Command::default().max_term_width(WIDTH_MAX))
 }

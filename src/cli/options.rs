@@ -197,9 +197,9 @@ pub(crate) struct BackupSourceArgs {
     /// the environment]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// File with the age private keys of encrypted backups [default: from the spec, and
+    /// Decrypt backups with the offline key, or with any other file of age private keys [default: from the spec, and
     /// `ETCD_MANAGER_OFFLINE_KEY` or the context's key]
-    #[arg(long, visible_alias = "offline-key", value_name = "FILE")]
+    #[arg(long = "offline-key", alias = "key-file", value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
     agent_options: AgentArgs,

@@ -22,7 +22,7 @@ use std::{
 };
 
 use agent::{
-    Advice, StatusReport, StatusView,
+    Advice, StatusReport,
     history::{History, Sample},
 };
 use base::Clock;
@@ -38,7 +38,7 @@ pub(crate) use self::{
     answers::{Answers, Level, Problem},
     operation::Operation,
 };
-use crate::ui::text::view_for;
+use crate::{ui::status_table::StatusView, ui::text::view_for};
 
 /// A handle to the polling thread, which stops when the last handle is dropped.
 #[derive(Debug, Clone)]

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, FromArgMatches};
+use host::problem::capitalised;
 use ops::{
     audit::{Audited, exit_status},
     connect,
@@ -13,14 +14,14 @@ use ops::{
 use supervise::shim::{self, ShimArguments};
 
 use crate::{
-    arguments::{Arguments, command},
+    arguments::{Arguments, command, suggestions},
     commands::{
         Command, dispatch, pki,
         status::{self, PluginOutput},
     },
     local_audit,
     options::{endpoints, offline_key, selection, sudo_password},
-    ui::{Ui, UiOptions},
+    ui::{Ui, UiOptions, text::invocation_for},
 };
 
 /// Runs one command; returns its exit code (docs/commands/exit-codes.md).
@@ -44,6 +45,7 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
             if let Some(output) = PluginOutput::of_usage_error(arguments, &error) {
                 return print_plugin_output(&output);
             }
+            let error = suggestions::correct(error);
             drop(error.print());
             return if error.use_stderr() { outcome::USAGE } else { outcome::OK };
         }
@@ -84,10 +86,20 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
     };
     connect::multiplex::close_all();
     if let Err(failure) = &done {
-        ui.error(&failure.text);
+        print_failure(failure, &matches, &mut ui);
     }
     ui.offer_cited_page();
     exit_status(&done)
+}
+
+fn print_failure(failure: &Failure, matches: &ArgMatches, ui: &mut Ui) {
+    ui.error(&failure.text);
+    let Some(remedy) = &failure.remedy else { return };
+    let (file, agent_options) = selection::selected(matches);
+    let invocation = invocation_for(&file, &agent_options);
+    let command = remedy.command.iter().map(|it| format!(":\n  {}", invocation.complete(it)));
+    let text = capitalised(&invocation.complete_quoted(&remedy.text));
+    ui.error(&format!("{text}{}", String::from_iter(command)));
 }
 
 /// Finds a private key in place of its file's path, before an error or the audit log can quote it.

@@ -4,6 +4,7 @@
 pub(crate) mod confirm;
 mod follow;
 mod reminder;
+pub(crate) mod status_table;
 pub(crate) mod text;
 
 use std::{
@@ -333,7 +334,7 @@ impl Reporter for Ui {
         }
     }
 
-    fn note(&mut self, text: &str) {
+    fn aside(&mut self, text: &str) {
         let reminder = self.reminder.take();
         if self.is_json() {
             self.json_text("note", text);

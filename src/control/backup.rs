@@ -4,6 +4,8 @@
 use base::VerificationLevel;
 use serde::{Deserialize, Serialize};
 
+use crate::event_terms::{EventKind, EventOutcome};
+
 /// Starts the reason of every inconclusive failure. Build e3bad29 drops the `is_inconclusive` field
 /// when it writes a snapshot of the control state, so this text must not be reworded.
 const COULD_NOT_VERIFY: &str = "could not verify backup ";
@@ -105,19 +107,21 @@ impl BackupRecord {
 impl BackupEntry {
     /// The event's kind, text and outcome. The text is part of the replicated state, so it is the
     /// same in all builds.
-    pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
+    pub(crate) fn event(&self) -> (EventKind, String, EventOutcome) {
         let (what, outcome) = match self {
-            Self::Taken(TakenBackup { id, .. }) => (format!("backup {id} is taken"), "done"),
-            Self::Verified { id, .. } => (format!("backup {id} is verified"), "done"),
+            Self::Taken(TakenBackup { id, .. }) => {
+                (format!("backup {id} is taken"), EventOutcome::Done)
+            }
+            Self::Verified { id, .. } => (format!("backup {id} is verified"), EventOutcome::Done),
             Self::Failed { id: Some(id), is_inconclusive: true, .. } => {
-                (format!("backup {id} could not be verified"), "failed")
+                (format!("backup {id} could not be verified"), EventOutcome::Failed)
             }
             Self::Failed { id: Some(id), .. } => {
-                (format!("backup {id} does not restore"), "failed")
+                (format!("backup {id} does not restore"), EventOutcome::Failed)
             }
-            Self::Failed { id: None, .. } => ("a backup failed".to_owned(), "failed"),
+            Self::Failed { id: None, .. } => ("a backup failed".to_owned(), EventOutcome::Failed),
         };
-        ("backup", what, outcome)
+        (EventKind::Backup, what, outcome)
     }
 }
 

@@ -5,6 +5,8 @@ use std::fmt;
 use base::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
+use crate::event_terms::{EventKind, EventOutcome};
+
 /// The entry version that introduced divergence entries.
 pub const DIVERGENCE_VERSION: u32 = 12;
 
@@ -90,13 +92,19 @@ impl fmt::Display for Divergence {
 
 impl DivergenceEntry {
     /// Returns the kind, text and outcome of the corresponding event.
-    pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
+    pub(crate) fn event(&self) -> (EventKind, String, EventOutcome) {
         match self {
-            Self::Found(divergence) => ("corruption", divergence.to_string(), "failed"),
-            Self::Examined { finding, .. } => {
-                ("corruption", format!("examined on its host: {finding}"), "done")
+            Self::Found(divergence) => {
+                (EventKind::Corruption, divergence.to_string(), EventOutcome::Failed)
             }
-            Self::Resolved => ("corruption", "is no longer divergent".to_owned(), "done"),
+            Self::Examined { finding, .. } => (
+                EventKind::Corruption,
+                format!("examined on its host: {finding}"),
+                EventOutcome::Done,
+            ),
+            Self::Resolved => {
+                (EventKind::Corruption, "is no longer divergent".to_owned(), EventOutcome::Done)
+            }
         }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::event_terms::{EventKind, EventOutcome};
+
 /// The entry version that introduced [`DrainEntry`].
 pub const DRAIN_VERSION: u32 = 17;
 
@@ -89,19 +91,19 @@ impl Drain {
 
 impl DrainEntry {
     /// The kind, text and outcome of the entry's event.
-    pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
+    pub(crate) fn event(&self) -> (EventKind, String, EventOutcome) {
         let (host, phase) = match self {
             Self::Lock { drain, .. } => (&drain.host, Some(drain.phase)),
             Self::Advance { host, to, .. } => (host, *to),
         };
         let (verb, outcome) = match phase {
-            Some(DrainPhase::Draining) => ("drain", "begun"),
-            Some(DrainPhase::Drained) => ("drain", "done"),
-            Some(DrainPhase::Suspended) => ("suspend the drain of", "done"),
-            Some(DrainPhase::Returning) => ("undrain", "begun"),
-            None => ("undrain", "done"),
+            Some(DrainPhase::Draining) => ("drain", EventOutcome::Begun),
+            Some(DrainPhase::Drained) => ("drain", EventOutcome::Done),
+            Some(DrainPhase::Suspended) => ("suspend the drain of", EventOutcome::Done),
+            Some(DrainPhase::Returning) => ("undrain", EventOutcome::Begun),
+            None => ("undrain", EventOutcome::Done),
         };
-        ("drain", format!("{verb} {}", holder(host)), outcome)
+        (EventKind::Drain, format!("{verb} {}", holder(host)), outcome)
     }
 
     pub(crate) fn why(&self) -> &str {

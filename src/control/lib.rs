@@ -24,6 +24,7 @@ mod divergence;
 mod drain;
 mod entry;
 mod error;
+mod event_terms;
 mod fold;
 mod group;
 mod local_agent;
@@ -46,6 +47,7 @@ pub use entry::{
     RestartOutcome, Task, UNCONFIRMED_RESTART_VERSION, UnconfirmedRestart,
 };
 pub use error::ControlError;
+pub use event_terms::{EventKind, EventOutcome};
 #[cfg(feature = "simulation")]
 pub use group::simulation;
 pub use group::{Control, Leadership, commit::keep_mark};

@@ -25,7 +25,7 @@ impl Recovery {
         }
         let lost = request.confirmed.iter().filter_map(|member| request.voters.get(member));
         let lost: BTreeSet<String> =
-            lost.map(|location| format!(" --confirm-lost {}", location.host)).collect();
+            lost.map(|location| format!(" --lost {}", location.host)).collect();
         Some(format!(
             "{}. `etcd-manager report {}` shows the evidence. To recover anyway, run `etcd-manager recover --yes --accept-loss any{}`",
             reasons.join("; "),

@@ -110,7 +110,7 @@ fn obstacle(host: &str, voter: &Voter) -> Option<String> {
         }
         Voter::Unreachable { reason } => format!(
             "the agent on {host} is unreachable ({reason}). Start it. Only if that host is \
-             permanently off, pass `--confirm-lost {host}`"
+             permanently off, add `--lost {host}`"
         ),
     })
 }
@@ -145,7 +145,7 @@ mod tests {
             panic!("the third may have done the same");
         };
         assert_eq!(missing.len(), 1);
-        assert!(missing[0].contains("--confirm-lost h3"), "{missing:?}");
+        assert!(missing[0].contains("--lost h3"), "{missing:?}");
         for gone in [Voter::Lost, Voter::Replaced] {
             assert_eq!(evaluated(&[LAST, Voter::Replaced, gone]), GroupAction::Successor(1));
         }

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::certificates::{EncryptedCa, IssuedCertificate};
 use serde::{Deserialize, Serialize};
 
+use crate::event_terms::{EventKind, EventOutcome};
+
 /// The entry version that introduced [`TrustEntry`].
 const TRUST_VERSION: u32 = 13;
 /// The entry version that introduced the holders of certificates.
@@ -56,7 +58,7 @@ impl TrustEntry {
     }
 
     /// The kind, description and outcome of the entry's event.
-    pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
+    pub(crate) fn event(&self) -> (EventKind, String, EventOutcome) {
         let what = match self {
             Self::Issuer { host, serial, .. } => format!("{host} uses the issuer {serial}"),
             Self::HostRemoved { host } => format!("revoked the certificates of {host}"),
@@ -73,7 +75,7 @@ impl TrustEntry {
                 format!("registered certificates of {}", listed(holders))
             }
         };
-        ("agent", what, "done")
+        (EventKind::Agent, what, EventOutcome::Done)
     }
 }
 

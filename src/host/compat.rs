@@ -17,6 +17,15 @@ pub(crate) const UNMOUNTED: &str = "no disk is mounted at ";
 /// Part of the outcome of a `Task::Install` whose staged directory is gone.
 pub const NOT_STAGED: &str = "is missing, or was not built as member";
 
+/// Precedes the reason in the progress line of a failed step.
+pub const STEP_FAILED: &str = "failed: ";
+
+/// The description and the reason, if the progress line is that of a failed step.
+#[must_use]
+pub fn failed_step(line: &str) -> Option<(&str, &str)> {
+    line.split_once(&format!(": {STEP_FAILED}"))
+}
+
 /// The outcome of a successful `Task::Stop`. `Display` gives the text that is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopOutcome {

@@ -41,7 +41,9 @@ pub use certificates::{
     needs_same_certificates, read_certificate, share_new_keys,
 };
 pub use committed_spec::{password_warning, read_password};
-pub use compat::{NOT_STAGED, StopOutcome, is_program_missing, is_program_unasked};
+pub use compat::{
+    NOT_STAGED, STEP_FAILED, StopOutcome, failed_step, is_program_missing, is_program_unasked,
+};
 pub use credentials::{certificate_user, credentials};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
@@ -60,6 +62,7 @@ pub use observe::report::{
     UploadReport, describe_health, reports_full_quota, serde_name, unknown_member,
 };
 pub use observe::scope::ObservationTarget;
+pub use observe::states::{MemberHealth, MemberState, RaftRole};
 pub use observe::vitals::{Link, LinkState, Vitals};
 pub use observe::{observe_host, observe_left_behind};
 pub use probe::Probe;

@@ -11,6 +11,7 @@ mod paths;
 mod peer_tls;
 pub(crate) mod report;
 pub(crate) mod scope;
+pub(crate) mod states;
 pub(crate) mod v2_data;
 pub(crate) mod vitals;
 

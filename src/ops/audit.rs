@@ -77,8 +77,8 @@ impl<'a> Audited<'a> {
         if let Some(parent) = contexts.as_deref().and_then(Path::parent)
             && let Err(error) = self.write_locally(parent)
         {
-            reporter.error(&format!(
-                "warning: cannot write the audit log in {}: {error}",
+            reporter.warning(&format!(
+                "cannot write the audit log in {}: {error}",
                 parent.join(DIRECTORY).display()
             ));
         }

@@ -87,7 +87,7 @@ impl From<ConfigError> for SetupError {
 
 impl From<SetupError> for Failure {
     fn from(error: SetupError) -> Self {
-        let Self { code, text } = match error {
+        let Self { code, text, .. } = match error {
             SetupError::Archive(error) => error.into(),
             SetupError::Edit(EditError::Spec(errors)) => errors.into(),
             other => Self::new(USAGE, other.to_string()),

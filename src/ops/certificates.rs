@@ -77,10 +77,7 @@ pub async fn register(
     let answer = call(agent, &[], contact).await.ok()?;
     let dir = dirs.iter().find(|dir| is_trusted(dir, &answer))?;
     let mut note = |error: &dyn std::error::Error| {
-        reporter.error(&format!(
-            "note: cannot register the certificates in {}: {error}",
-            dir.display()
-        ));
+        reporter.note(&format!("cannot register the certificates in {}: {error}", dir.display()));
     };
     let mut ledger = Ledger::read(&*environment.disk, dir).inspect_err(|error| note(error)).ok()?;
     let now_ms = base::unix_ms(environment.clock.wall());

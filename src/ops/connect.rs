@@ -61,7 +61,7 @@ use crate::{
     outcome::{Failure, NO_AGENT},
 };
 
-/// Timeout when checking that a host named by `--confirm-lost` does not answer.
+/// Timeout when checking that a host named by `--lost` does not answer.
 const OFF_MAX: Duration = Duration::from_secs(2);
 /// The kernel's table of Unix sockets. `SOCKET_COLUMN` holds their paths.
 const SOCKETS: &str = "/proc/net/unix";

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use agent::GroupVerdict;
 use serde_json::Value;
 use spec::ClusterSpec;
 use tonic::transport::Channel;
@@ -108,7 +109,7 @@ impl<'a> Group<'a> {
         let found = ask(self.spec, &self.agent_options, &MajorityRequest::default()).await.ok()?;
         let mut awaited = found.awaited;
         awaited.retain(|host| !self.lost.contains(host));
-        (found.group == number && found.verdict == "majority").then_some(awaited)
+        (found.group == number && GroupVerdict::Majority.is(&found.verdict)).then_some(awaited)
     }
 }
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 pub use self::print::text;
 use self::survey::{HostResponse, Survey};
-use crate::connect::ssh_user;
+use crate::invocation::Invocation;
 
 /// The checks that need the host's agent, or this command running on the host.
 pub(crate) const ON_HOST: [Check; 6] = [
@@ -133,8 +133,8 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
         notes: notes(survey, &examined),
         problems: None,
     };
-    let ssh = ssh_user::option(diagnosis.cluster.as_deref().unwrap_or_default());
-    diagnosis.rewrite(|text| ssh_user::fill(text, &ssh));
+    let invocation = Invocation::over_ssh(diagnosis.cluster.as_deref().unwrap_or_default());
+    diagnosis.rewrite(|text| invocation.complete_quoted(text));
     diagnosis
 }
 

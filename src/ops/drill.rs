@@ -86,7 +86,7 @@ pub async fn drill(request: DrillRequest, environment: &Environment) -> (DrillRe
     let result = private_dir::run(&std::env::temp_dir(), "drill", environment, work).await;
     let (report, status) = match result {
         Ok(report) => (report, FAILED),
-        Err(Failure { code, text }) => {
+        Err(Failure { code, text, .. }) => {
             (DrillReport { problems: vec![text], ..DrillReport::default() }, code)
         }
     };

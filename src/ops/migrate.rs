@@ -198,7 +198,7 @@ impl Job<'_> {
             target.form(loaded, environment, self.reporter).await?;
         }
         for warning in Box::pin(target.check(survey.data_bytes, &survey)).await? {
-            self.reporter.note(&warning);
+            self.reporter.aside(&warning);
         }
         if arguments.dry_run {
             return Ok("dry run: the migration is possible. Run the command without --dry-run to start copying".to_owned());
@@ -251,7 +251,7 @@ impl Job<'_> {
                 let text = format!("{text}, then run the same command again");
                 return Err(Failure::new(REFUSED, text).into());
             }
-            self.reporter.note(&text);
+            self.reporter.aside(&text);
         }
     }
 
@@ -291,16 +291,17 @@ impl Job<'_> {
         (self.report.keys, self.report.leases) = (Some(keys), Some(leases));
         if let Err(error) = workspace.remove_copy() {
             let directory = workspace.directory().display();
-            self.reporter.note(&format!("warning: cannot remove the copy in {directory}: {error}"));
+            self.reporter
+                .aside(&format!("warning: cannot remove the copy in {directory}: {error}"));
         }
-        self.reporter.note(STILL_WRITABLE);
+        self.reporter.aside(STILL_WRITABLE);
         let opened = format!(
             "the new cluster is open with the source's data at revision {revision}: {keys} keys and {leases} leases"
         );
         let changes = match source {
             Ok(mut source) => Box::pin(self.late_changes(&mut source, opening)).await,
             Err(error) => {
-                self.reporter.note(&unchecked(revision, &error));
+                self.reporter.aside(&unchecked(revision, &error));
                 Vec::new()
             }
         };
@@ -318,7 +319,7 @@ impl Job<'_> {
         let (revision, mut changes) = (opening.source.revision, Vec::new());
         match Box::pin(source.since(&opening.source)).await {
             Ok((_, Activity::None)) => {}
-            Ok((_, Activity::Expiry)) => self.reporter.note(
+            Ok((_, Activity::Expiry)) => self.reporter.aside(
                 "note: leases have ended in the source since the cut-over. In the new cluster they expire after their full TTL",
             ),
             Ok((_, Activity::Clients(change))) => changes.push(format!(
@@ -326,14 +327,14 @@ impl Job<'_> {
                 revision + 1
             )),
             Err(error) => {
-                self.reporter.note(&unchecked(revision, &error));
+                self.reporter.aside(&unchecked(revision, &error));
                 return changes;
             }
         }
         let v2 = self.arguments.v2.change_since(opening.v2.as_ref(), source, self.environment);
         match Box::pin(v2).await {
             Ok(change) => changes.extend(change),
-            Err(error) => self.reporter.note(&format!(
+            Err(error) => self.reporter.aside(&format!(
                 "warning: cannot check whether the source's API v2 keys changed after the cut-over: {error}"
             )),
         }

@@ -132,7 +132,7 @@ impl Job<'_> {
         self.reporter.step("Reading the v2 keys".to_owned());
         let keys = self.source.current().await?;
         if !keys.auth.is_empty() {
-            self.reporter.note(HAS_USERS);
+            self.reporter.aside(HAS_USERS);
         }
         let outdated = Box::pin(self.load_record(keys.index)).await?;
         let pairs = plan::pairs(&keys.nodes, &arguments.prefix.0);
@@ -192,7 +192,7 @@ impl Job<'_> {
         if !record.is_current(&self.cluster) || index > v2_index {
             return Ok(Some(index));
         }
-        self.reporter.note(&format!("An earlier run copied the keys up to v2 index {index}."));
+        self.reporter.aside(&format!("An earlier run copied the keys up to v2 index {index}."));
         self.copied_at = Some(index);
         Ok(None)
     }
@@ -322,11 +322,11 @@ impl Job<'_> {
             Box::pin(self.source.back_up(keys, &self.cluster.lineage, self.reporter)).await?;
         self.report.backup = Some(backup.to_string());
         // Printed before the first deletion, so that the name survives any interruption.
-        self.reporter.note(&format!(
+        self.reporter.aside(&format!(
             "Note the name of backup {backup}. If you repeat the command, its next backup lacks the v2 keys that this run deletes."
         ));
         if let Some(age) = self.cluster.spec.backup.as_ref().and_then(|it| it.keep.max_age) {
-            self.reporter.note(&format!(
+            self.reporter.aside(&format!(
                 "warning: `max-age` prunes this backup after {}. To keep it, run `etcd-manager backup export --id {backup} FILE`",
                 humantime::format_duration(age)
             ));
@@ -358,7 +358,7 @@ impl Job<'_> {
         }
         let removed = Box::pin(record::remove(&mut self.cluster, &self.arguments.prefix.0)).await;
         if let Err(failure) = removed {
-            self.reporter.note(&format!("warning: {}", failure.text));
+            self.reporter.aside(&format!("warning: {}", failure.text));
         }
         Ok(format!(
             "The v2 keys are copied and deleted. Backup {backup} holds the {} that this run deleted. {NEXT_STEPS}.",

@@ -1,5 +1,6 @@
 //! Exit statuses, which never change. A test checks docs/commands/exit-codes.md against this table.
 
+use host::problem::Remedy;
 use pki::store::PkiError;
 use wire::agentpb::progress;
 
@@ -77,11 +78,18 @@ impl Outcome {
 pub struct Failure {
     pub code: u8,
     pub text: String,
+    /// The next step. Its command is completed for this operator when the failure is printed.
+    pub remedy: Option<Box<Remedy>>,
 }
 
 impl Failure {
     pub fn new(code: u8, text: impl Into<String>) -> Self {
-        Self { code, text: text.into() }
+        Self { code, text: text.into(), remedy: None }
+    }
+
+    #[must_use]
+    pub fn with_remedy(self, remedy: Remedy) -> Self {
+        Self { remedy: Some(Box::new(remedy)), ..self }
     }
 
     pub fn failed(text: impl Into<String>) -> Self {

@@ -2,7 +2,7 @@
 
 use host::{problem::ProblemCode, remote_hosts};
 pub use plan::view;
-use plan::{NoteKind, render, review::Review};
+use plan::{NoteKind, review::Review};
 use spec::Loaded;
 use tonic::transport::Channel;
 use wire::agentpb::{PlanRequest, PlanResponse, SpecResponse, agent_client::AgentClient};
@@ -75,7 +75,7 @@ pub async fn plan_of(
             let missing =
                 problems.iter().filter(|it| it.code == ProblemCode::CertificateLacksNames);
             let missing: Vec<String> = missing.map(ToString::to_string).collect();
-            plan::review::add_differences(&mut plan.text, &mut plan.json, &missing);
+            plan::compat::add_differences(&mut plan.text, &mut plan.json, &missing);
         }
         return Ok(RenderedPlan {
             text: plan.text,
@@ -88,10 +88,10 @@ pub async fn plan_of(
     let state = offline::state(&environment.disk, &loaded.spec.agent.state_dir)?;
     let review = agent::review(&state, loaded, &plan, &observation);
     Ok(RenderedPlan {
-        text: review.text(&PlanView::of(&plan), &render::text(&plan))
+        text: review.text(&plan)
             + &plan::known_faults::plan_notes(&loaded.spec, &observation)
             + &backup_notes,
-        json: review.json(&render::json(&plan)),
+        json: review.json(&plan),
         refused: plan.has(NoteKind::Refused),
         refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
     })
@@ -108,7 +108,7 @@ async fn ask(agent: &mut AgentClient<Channel>, loaded: &Loaded) -> Result<PlanRe
 }
 
 /// Adds the changed settings and the risks to a plan that lacks them, as an older agent's does.
-pub fn with_review(plan: PlanResponse, applied: &SpecResponse, next: &Loaded) -> PlanResponse {
+pub fn with_review(mut plan: PlanResponse, applied: &SpecResponse, next: &Loaded) -> PlanResponse {
     let view = PlanView::parse(&plan.json);
     if view.revision.is_some() {
         return plan;
@@ -117,7 +117,8 @@ pub fn with_review(plan: PlanResponse, applied: &SpecResponse, next: &Loaded) ->
     let text = spec::redaction::complete(&applied.text, &next.text);
     let current = spec::parse(applied.source.as_ref(), &text).ok();
     let review = Review::new(applied.revision, current.as_ref(), next, &view, None);
-    PlanResponse { text: review.text(&view, &plan.text), json: review.json(&plan.json), ..plan }
+    plan::compat::add_review(&mut plan.text, &mut plan.json, &review);
+    plan
 }
 
 pub fn source(loaded: &Loaded) -> String {

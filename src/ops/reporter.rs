@@ -36,6 +36,16 @@ pub trait Reporter: Send {
     /// Prints a line on standard error.
     fn error(&mut self, text: &str);
 
+    /// Reports on standard error something that needs the operator's attention.
+    fn warning(&mut self, text: &str) {
+        self.error(&format!("warning: {text}"));
+    }
+
+    /// Reports on standard error something that the operator may not expect.
+    fn note(&mut self, text: &str) {
+        self.error(&format!("note: {text}"));
+    }
+
     /// Whether to show internal details.
     fn is_verbose(&self) -> bool;
 
@@ -76,7 +86,7 @@ pub trait Reporter: Send {
     fn update(&mut self, detail: &dyn Fn() -> String);
 
     /// Prints a line that stays, without ending the current step.
-    fn note(&mut self, text: &str);
+    fn aside(&mut self, text: &str);
 
     /// Removes the live line of the current step.
     fn clear(&mut self);

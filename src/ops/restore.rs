@@ -370,7 +370,7 @@ impl<'a> Job<'a> {
             result
         })?;
         for fault in fault_lines(&backups.catalog) {
-            reporter.error(&format!("warning: used other files because of {fault}"));
+            reporter.warning(&format!("used other files because of {fault}"));
         }
         Ok((RestoreSource::Backup(RestorePoint { bytes, ..point }), file))
     }
@@ -451,7 +451,7 @@ async fn run_restore(
         && let Ok(status) = connect::status(agent).await
         && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
     {
-        reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
+        reporter.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
     }
     if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
         warnings::account_drift(agent, reporter).await;

@@ -254,7 +254,7 @@ pub(crate) fn lost_host_note(node: &NodeSpec) -> Note {
         node: Some(name.clone()),
         text: format!("{host} was confirmed to be permanently lost"),
         remedy: format!(
-            "run `etcd-manager member move {name} --host HOST` to replace it on another host (with `--ssh root` if that is empty), or `etcd-manager member remove {name}`"
+            "run `etcd-manager member move {name} --host HOST` to replace it on another host (with `--ssh USER` if that is empty), or `etcd-manager member remove {name}`"
         ),
     }
 }

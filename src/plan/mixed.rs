@@ -9,18 +9,9 @@ use crate::{
     release::note,
 };
 
-const WARNING: &str = "members can diverge while etcd-node runs beside stock etcd";
-
-impl Note {
-    /// Whether the note warns about what the spec asks for, and is thus no difference from it.
-    #[must_use]
-    pub fn is_about_mixing(&self) -> bool {
-        self.text.starts_with(WARNING)
-    }
-}
-
 /// Considers the programs that run now, and those that the spec asks for.
-pub(crate) fn warning(observation: &Observation) -> Option<Note> {
+#[must_use]
+pub fn warning(observation: &Observation) -> Option<Note> {
     // The members of 3.3 are all stopped for their conversion.
     if observation.nodes.len() < 2 || observation.nodes.iter().any(NodeObservation::has_3_3_data) {
         return None;
@@ -31,7 +22,7 @@ pub(crate) fn warning(observation: &Observation) -> Option<Note> {
     };
     let is_lasting = desired().any(|it| it.is_ours) && desired().any(|it| !it.is_ours);
     let (cause, remedy) = hazard(&programs.flatten().collect::<Vec<_>>(), is_lasting)?;
-    let text = format!("{WARNING}: {cause}");
+    let text = format!("members can diverge while etcd-node runs beside stock etcd: {cause}");
     Some(note(
         NoteKind::Drift,
         None,

@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use crate::action::{Action, Note, NoteKind, Plan};
 
+/// Released commands search an agent's plan for this line, as `compat` does. Do not reword it.
 pub(crate) const CONVERGED: &str = "Nothing to do: the cluster matches the spec.\n";
 const LEGEND: &str =
     "tolerance = member failures survived before -> during -> after, of the maximum";
@@ -11,9 +12,14 @@ const LEGEND: &str =
 /// The numbered steps with their reasons and failure tolerance, followed by the notes.
 #[must_use]
 pub fn text(plan: &Plan) -> String {
+    text_with(plan, CONVERGED)
+}
+
+/// Like [`text`], with another first line for a plan without steps.
+pub(crate) fn text_with(plan: &Plan, converged: &str) -> String {
     let mut page = String::new();
     if plan.is_converged() {
-        page += CONVERGED;
+        page += converged;
     }
     let verdict = if plan.is_refused() { " (refused: none will run)" } else { "" };
     match plan.steps.len() {

@@ -10,13 +10,13 @@ use spec::{
 };
 
 use crate::{
-    action::{Note, NoteKind},
+    action::Plan,
     observation::Observation,
-    risks,
+    render, risks,
     view::{Mark, MissingBinary, PlanView, Risk},
 };
 
-const NO_STEPS: &str = "No node changes.\n";
+pub(crate) const NO_STEPS: &str = "No node changes.\n";
 
 /// The part of a plan that concerns the spec. Its fields extend the plan's JSON.
 #[derive(Debug, Serialize)]
@@ -81,18 +81,23 @@ impl Review {
         values.any(|value| value.as_deref() == Some(REDACTED))
     }
 
-    /// Surrounds the text of `plan` with the settings and the risks.
+    /// The text of `plan`, with the settings and the risks.
     #[must_use]
-    pub fn text(&self, plan: &PlanView, steps: &str) -> String {
-        let (mut page, mut steps) = (String::new(), steps);
-        if !self.settings.is_empty() {
+    pub fn text(&self, plan: &Plan) -> String {
+        let converged = if self.has_settings() { NO_STEPS } else { render::CONVERGED };
+        self.around(&render::text_with(plan, converged))
+    }
+
+    pub(crate) const fn has_settings(&self) -> bool {
+        !self.settings.is_empty()
+    }
+
+    pub(crate) fn around(&self, steps: &str) -> String {
+        let mut page = String::new();
+        if self.has_settings() {
             page += "Changed settings:\n";
             page.extend(self.settings.iter().map(MarkedChange::line));
             page += "\n";
-            if plan.is_converged() {
-                page += NO_STEPS;
-                steps = steps.strip_prefix(crate::render::CONVERGED).unwrap_or(steps);
-            }
         }
         page += steps;
         if !self.risks.is_empty() {
@@ -113,11 +118,13 @@ impl Review {
         page
     }
 
-    /// Adds the review's fields to the JSON of a plan.
+    /// The JSON of a plan, with the review's fields.
     #[must_use]
-    pub fn json(&self, plan: &str) -> String {
-        let mut fields: serde_json::Map<String, serde_json::Value> =
-            serde_json::from_str(plan).unwrap_or_default();
+    pub fn json(&self, plan: &impl Serialize) -> String {
+        let mut fields = match serde_json::to_value(plan) {
+            Ok(serde_json::Value::Object(fields)) => fields,
+            _ => serde_json::Map::new(),
+        };
         if let Ok(serde_json::Value::Object(own)) = serde_json::to_value(self) {
             fields.extend(own);
         }
@@ -138,31 +145,6 @@ impl MarkedChange {
         let mark = self.mark.map(|it| format!("  ({})", it.name())).unwrap_or_default();
         format!("  {sign} {key}: {from} -> {to}{mark}\n")
     }
-}
-
-/// Adds differences that the agents cannot remove to the text and the JSON of a plan.
-pub fn add_differences(text: &mut String, json: &mut String, differences: &[String]) {
-    let Ok(serde_json::Value::Object(mut fields)) = serde_json::from_str(json) else { return };
-    if differences.is_empty() {
-        return;
-    }
-    let (steps, list) =
-        (text.replace(crate::render::CONVERGED, NO_STEPS), differences.join("\n  - "));
-    *text = format!("{steps}\nDifferences that the agents cannot remove:\n  - {list}\n");
-    fields.insert("changed".to_owned(), true.into());
-    if let Some(serde_json::Value::Array(notes)) = fields.get_mut("notes") {
-        notes.extend(differences.iter().map(|it| {
-            let note = Note {
-                kind: NoteKind::Drift,
-                rule: None,
-                node: None,
-                text: it.clone(),
-                remedy: String::new(),
-            };
-            serde_json::to_value(note).unwrap_or_default()
-        }));
-    }
-    *json = format!("{:#}\n", serde_json::Value::Object(fields));
 }
 
 /// The earlier revision to which `text` returns a setting, and which it resembles at least as much

@@ -59,7 +59,10 @@ pub fn load_despite_errors(path: &Path) -> Result<ClusterSpec, SpecErrors> {
 }
 
 fn read(path: &Path) -> Result<(PathBuf, String), SpecErrors> {
-    read_file(path, "pass the path of a readable cluster.toml; see config/ for examples")
+    read_file(
+        path,
+        "pass the path of a readable cluster.toml, or create one with `etcd-manager init`",
+    )
 }
 
 /// Returns the file's absolute path and its text.

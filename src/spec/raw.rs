@@ -112,6 +112,21 @@ impl RawSpec {
         self.sections.values().chain(&self.nodes).any(|section| section.has_units)
     }
 
+    /// The highest [`Key::since`](crate::keys::Key::since) of the file's keys. An older build also rejects an
+    /// empty table that it does not know, so a table counts like its oldest key.
+    pub(crate) fn newest_key(&self) -> Option<u32> {
+        let lists =
+            [(Table::Node, &self.nodes), (Table::Role, &self.roles), (Table::User, &self.users)];
+        let listed =
+            lists.into_iter().flat_map(|(table, all)| all.iter().map(move |it| (table, it)));
+        let sections = self.sections.iter().map(|(table, it)| (*table, it)).chain(listed);
+        let versions = sections.flat_map(|(table, section)| {
+            let given = table.keys().filter(|key| section.given(key.name).is_some());
+            given.map(|key| key.since).chain(table.keys().map(|key| key.since).min())
+        });
+        versions.max()
+    }
+
     /// Whether the file has the table, even an empty one.
     pub(crate) fn has(&self, table: Table) -> bool {
         self.sections.contains_key(&table)

@@ -17,8 +17,7 @@ use crate::{
     },
     collisions,
     diagnostic::{Code, Report, nearest},
-    etcd_version::{self, ETCD_VERSION},
-    flags,
+    etcd_version, flags,
     keys::Table,
     metrics,
     nodes::{self, Context, Draft},
@@ -116,56 +115,23 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     Some(spec)
 }
 
-/// The entry version needed to parse the file. It depends on which tables are present, because an
-/// older build rejects an unknown table even if it is empty.
+/// The entry version needed to parse the file: that of its newest key, or of a value that older builds reject.
 fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
-    let added = [
-        (4, raw.has(Table::Auth)),
-        (13, raw.section(Table::Tls).given("renew").is_some()),
-        (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
-        (14, raw.section(Table::Update).given("skip-patch-check").is_some()),
-        (14, raw.section(Table::Cluster).given(ETCD_VERSION).is_some()),
-        (15, raw.section(Table::Tls).given(tls::RESTRICT_PEERS).is_some()),
-        (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
-        (15, raw.section(Table::Tls).given(tls::CLIENT_CERT_USER).is_some()),
-        (15, raw.section(Table::Tls).given(tls::transition::KEY).is_some()),
-        (15, raw.has(Table::User) || raw.has(Table::Role)),
-        (15, raw.section(Table::Auth).given("enabled").is_some()),
-        (
-            15,
-            raw.nodes
-                .iter()
-                .chain([raw.section(Table::Defaults)])
-                .any(|it| it.given(nodes::METRICS_PORT).is_some()),
-        ),
-        (
-            18,
-            raw.nodes
-                .iter()
-                .chain([raw.section(Table::Tls)])
-                .any(|it| it.given(tls::names::KEY).is_some()),
-        ),
-        (18, accounts::has_address(raw)),
-        (7, raw.has(Table::Recovery)),
-        (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
-        (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),
-        (14, raw.nodes.iter().chain([raw.section(Table::Defaults)]).any(crate::variables::has_new)),
-        (14, nodes.iter().copied().any(crate::node_limits::serves_v2_with_etcd_node)),
-        (9, raw.has(Table::Backup)),
-        (10, raw.has(Table::Space)),
-        (18, raw.section(Table::Space).given("compact-percent").is_some()),
-        (10, raw.section(Table::Backup).given("jitter").is_some()),
-        (11, backup::has_stores_or_keys(raw.section(Table::Backup))),
-        (18, raw.section(Table::Apply).given("protect").is_some()),
-        (16, raw.section(Table::Backup).given("include-ca").is_some()),
-        (17, raw.nodes.iter().any(|node| node.given(crate::placement::LEADER).is_some())),
-        (18, raw.section(Table::Supervise).given("restart-hung-after").is_some()),
-        (19, raw.section(Table::Backup).given("fit-disk").is_some()),
-        (19, raw.section(Table::Backup).given("max-local-bytes").is_some()),
-        (19, raw.section(Table::Backup).given("max-copy-bytes-per-second").is_some()),
+    let with_flags = || raw.nodes.iter().chain([raw.section(Table::Defaults)]);
+    let values = [
+        (11, backup::has_stores(raw.section(Table::Backup))),
         (13, raw.has_units() || metrics::has_only_a_port(raw.section(Table::Agent))),
+        (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
+        (14, flags::has_new(with_flags())),
+        (14, with_flags().any(crate::variables::has_new)),
+        (14, nodes.iter().copied().any(crate::node_limits::serves_v2_with_etcd_node)),
+        (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
+        // An empty list has no keys.
+        (15, raw.has(Table::User) || raw.has(Table::Role)),
+        (18, accounts::has_address(raw)),
     ];
-    added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)
+    let values = values.into_iter().filter_map(|(version, is_used)| is_used.then_some(version));
+    values.chain(raw.newest_key()).max().unwrap_or(1)
 }
 
 fn required_name(raw: &RawSpec, cluster: &Section, report: &mut Report<'_>) -> Option<String> {

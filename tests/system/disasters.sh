@@ -231,7 +231,7 @@ smoke() {
     wipe 1; start 1
     expect 5 apply --ssh root --offline-key "$new_key"; mentions EMPTY; untouched 1
     expect 0 init prod 10.0.0.1 --from /mnt/nas/etcd --offline-key "$new_key"
-    expect 0 restore --ssh root --offline-key "$new_key" --confirm-lost
+    expect 0 restore --ssh root --offline-key "$new_key" --confirm-old-hosts-gone
     serves 1
     expect 0 ctl get /app/greeting; mentions "$greeting"
     [ ! -e "$home/pki/ca/ca-key.pem" ] && [ ! -e "$home/pki/people/admin" ] || failed "the rebuild did not use ann's name and memory"
@@ -450,7 +450,7 @@ refusals() {
 
     wipe 1; replace_workstation
     expect 0 init prod 10.0.0.2 "${from_nas[@]}"
-    expect 5 "${restore[@]}" --yes; mentions --confirm-lost
+    expect 5 "${restore[@]}" --yes; mentions --confirm-old-hosts-gone
     expect 5 apply --ssh root; mentions restore
     expect 0 "${restore[@]}" --dry-run
     expect 1 backup verify "${from_nas[@]}" --max-age 1s
@@ -624,7 +624,7 @@ on_call() {
 
     wipe 1 2 4; start 5 6 7
     expect 0 init prod 10.0.0.5 10.0.0.6 10.0.0.7 "${from[@]}" --offline-key "$new_key"
-    expect 0 restore --ssh root --offline-key "$new_key" --confirm-lost
+    expect 0 restore --ssh root --offline-key "$new_key" --confirm-old-hosts-gone
     check 5 6 7
     back_up
     expect 0 backup verify "${from[@]}" --offline-key "$new_key"

@@ -44,6 +44,7 @@ const EXTERNAL_TEXTS: &[&str] = &[
     "/etcd-manager agent",
     "Connection refused",
     "Host key verification failed",
+    "Restored data doesn't match checksum",
     "array table",
     "auth: permission denied",
     "been compacted",
@@ -62,6 +63,21 @@ const EXTERNAL_TEXTS: &[&str] = &[
     "unable to resolve",
     "x509: certificate has expired",
     "| no effect: ",
+];
+
+/// The constants with several words that the manager may search for.
+const FIXED_CONSTANTS: &[&str] = &[
+    // Released agents send or have stored these.
+    "BLOCKED",
+    "COULD_NOT_VERIFY",
+    "DRAIN_INTERRUPTS",
+    "NOT_ARCHIVED",
+    // These are in files.
+    "INSTALL_IN",
+    "LOCAL_BACKUPS",
+    // These come from etcd and from the crate `tls`.
+    "VERSION_MARK",
+    "ISSUE_NEW",
 ];
 
 /// Functions and macros whose string arguments describe a step or a failure of the test.
@@ -88,10 +104,13 @@ const SEARCHES: &[&str] = &[
     "ends_with",
     "find",
     "matches",
+    "replace",
+    "replacen",
     "rsplit_once",
     "split_once",
     "starts_with",
     "strip_prefix",
+    "strip_suffix",
 ];
 
 /// The code in a directory without tests and comments, with continued string literals joined.
@@ -264,29 +283,66 @@ fn every_phrase_is_still_in_the_source() {
     none(&faults);
 }
 
-/// Finds literals of several words. `compat.rs` and `legacy.rs` read the fixed texts of older builds.
+fn has_several_words(text: &str) -> bool {
+    let joins_words =
+        |it: &[u8]| it[0].is_ascii_alphabetic() && it[1] == b' ' && it[2].is_ascii_alphabetic();
+    text.as_bytes().windows(3).any(joins_words)
+}
+
+/// Whether the string constant has several words. `None` if `code` does not define it.
+fn is_prose(name: &str, code: &str) -> Option<bool> {
+    let (_, value) = code.split_once(&format!("const {name}: &str ="))?;
+    value.split('"').nth(1).map(has_several_words)
+}
+
+/// The constants of prose for which `code` searches. It may import them from `all`.
+fn searched_constants<'a>(code: &'a str, all: &str) -> Vec<&'a str> {
+    let arguments = SEARCHES.iter().flat_map(|method| {
+        let calls = Vec::from_iter(code.split(&format!(".{method}(")).skip(1));
+        calls.into_iter().filter_map(|rest| rest.split([',', ')']).next())
+    });
+    let own = arguments.filter(|it| !it.contains("legacy::"));
+    let names = own.filter_map(|it| it.trim().rsplit("::").next());
+    names
+        .filter(|name| name.chars().all(|it| it.is_ascii_uppercase() || it == '_'))
+        .filter(|name| is_prose(name, code).or_else(|| is_prose(name, all)) == Some(true))
+        .collect()
+}
+
+#[test]
+fn a_constant_of_prose_counts_as_wording() {
+    let all = r#"const HINT: &str = "try it again"; const END: &str = "is over";"#;
+    let code = r#"const END: &str = ".gz"; a.ends_with(END); a.replace(other::HINT, "");"#;
+    assert_eq!(searched_constants(code, all), ["HINT"]);
+}
+
+/// `compat.rs` and `legacy.rs` hold the fixed texts of released builds.
 #[test]
 fn the_manager_does_not_search_for_its_own_wording() {
     let is_exempt = |path: &Path| {
         ["tests.rs", "compat.rs", "legacy.rs"].iter().any(|name| path.ends_with(name))
             || short(path).contains("/tests/")
     };
-    let joins_words =
-        |it: &[u8]| it[0].is_ascii_alphabetic() && it[1] == b' ' && it[2].is_ascii_alphabetic();
     let paths = MANAGER.iter().flat_map(|name| files(&format!("src/{name}"), ".rs"));
+    let sources =
+        Vec::from_iter(paths.filter(|it| !is_exempt(it)).map(|it| (short(&it), read(&it))));
+    let all: String = sources.iter().map(|(_, content)| super::code(content)).collect();
     let mut faults = Vec::new();
-    for path in paths.filter(|path| !is_exempt(path)) {
-        let content = read(&path);
-        for Literal { text, callee, line } in literals(super::code(&content)) {
+    for (path, content) in &sources {
+        let code = super::code(content);
+        for Literal { text, callee, line } in literals(code) {
             if SEARCHES.contains(&callee)
-                && text.as_bytes().windows(3).any(joins_words)
+                && has_several_words(text)
                 && !EXTERNAL_TEXTS.contains(&text)
             {
                 faults.push(format!(
-                    "{}:{line}: {text:?}: use a type or a code, or extend EXTERNAL_TEXTS",
-                    short(&path)
+                    "{path}:{line}: {text:?}: use a type or a code, or extend EXTERNAL_TEXTS"
                 ));
             }
+        }
+        for name in searched_constants(code, &all).iter().filter(|it| !FIXED_CONSTANTS.contains(it))
+        {
+            faults.push(format!("{path}: {name}: use a type or a code, or extend FIXED_CONSTANTS"));
         }
     }
     none(&faults);

@@ -5,10 +5,7 @@ mod missing_binaries;
 use std::sync::Arc;
 
 use control::{ControlState, Leadership};
-use plan::{
-    Fact, NoteKind, Observation, Plan,
-    view::{MissingBinary, PlanView},
-};
+use plan::{Fact, NoteKind, Observation, Plan, view::MissingBinary};
 use spec::{
     Ancestry, ApplyOptions, ClusterSpec, Goal, Loaded,
     redaction::{self, ChangeFilter},
@@ -75,13 +72,13 @@ pub(super) async fn plan(
         risks => review.risks.extend(risks.into_iter().flatten()),
     }
     let json = if is_reader || review.has_secrets() {
-        redact_plan(&mut plan, &readers::filter(cluster, &text))?
+        review.json(&redact_plan(&mut plan, &readers::filter(cluster, &text))?)
     } else {
-        plan::render::json(&plan)
+        review.json(&plan)
     };
     let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
     backup_notes.extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
-    let mut text = review.text(&PlanView::of(&plan), &plan::render::text(&plan));
+    let mut text = review.text(&plan);
     // These depend on the patch version, which may be a mere assumption.
     if review.missing_binaries.iter().all(|it| it.assumed_version.split('.').count() == 3) {
         text += &plan::known_faults::plan_notes(&loaded.spec, &observation);
@@ -99,7 +96,7 @@ pub(super) async fn plan(
     }
     Ok(PlanResponse {
         text: text + &backup_notes,
-        json: review.json(&json),
+        json,
         steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
         refused: plan.notes_of(NoteKind::Refused),
         refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
@@ -164,13 +161,13 @@ fn excuse_unchecked_programs(plan: &mut Plan, observation: &Observation) {
 }
 
 /// Redacts the messages of a plan, and returns its JSON.
-fn redact_plan(plan: &mut Plan, filter: &ChangeFilter) -> Result<String, Status> {
+fn redact_plan(plan: &mut Plan, filter: &ChangeFilter) -> Result<serde_json::Value, Status> {
     let reasons = plan.steps.iter_mut().map(|step| &mut step.reason);
     let notes = plan.notes.iter_mut().flat_map(|note| [&mut note.text, &mut note.remedy]);
     for text in reasons.chain(notes) {
         *text = filter.message(text);
     }
-    Ok(format!("{:#}\n", readers::redacted(filter, plan)?))
+    readers::redacted(filter, plan)
 }
 
 pub(super) async fn applied(

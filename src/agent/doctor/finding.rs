@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use spec::Diagnostic;
 
 use crate::status::{
-    StatusReport, advice::SEE_DOCTOR, client_certificates::ClientCertificateReport,
-    rebuild::RebuildReport,
+    StatusReport, client_certificates::ClientCertificateReport, rebuild::RebuildReport,
 };
 
 /// A group of checks.
@@ -110,7 +109,6 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         Some(command) => format!("{}: `{command}`", advice.text),
         None => advice.text.clone(),
     });
-    let advice = advice.map(|it| it.replace(SEE_DOCTOR, ""));
     let advice = report.connection_remedy().or(advice);
     let next = |fallback: &str| advice.clone().unwrap_or_else(|| fallback.to_owned());
     if report.members.is_empty() || report.removed {

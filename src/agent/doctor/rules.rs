@@ -8,7 +8,7 @@ use std::{
 
 use base::{MemberId, layout::printable, versions::Version};
 use host::{
-    MemberReport,
+    MemberHealth, MemberReport,
     problem::{Problem, ProblemCode},
 };
 use plan::known_faults;
@@ -105,11 +105,13 @@ pub fn of_members(members: &[MemberReport]) -> Vec<Problem> {
                 note.advising("if that lasts, check its disk, its CPU and its link to the leader"),
             );
         }
-        if let (Some("learner"), Some(id)) = (member.role.as_deref(), &member.id) {
+        if let Some(id) = member.id.as_ref().filter(|_| member.is_learner()) {
             let text =
                 "it is a learner, so it does not vote, and by default no other learner can join";
             // A member publishes its client URLs at its first start.
-            let remedy = if member.client_urls.is_empty() || member.health == "unreachable" {
+            let remedy = if member.client_urls.is_empty()
+                || member.health == MemberHealth::Unreachable
+            {
                 format!("start it, or run `etcdctl member remove {id}`")
             } else {
                 format!(

@@ -1,5 +1,7 @@
 //! Detects that a restarted node is unhealthy only because too many of the others keep exiting.
 
+use host::MemberState;
+
 use crate::{
     execute::Step,
     hosts::{self, HostAnswer},
@@ -13,7 +15,7 @@ impl Step<'_> {
             .iter()
             .flat_map(HostAnswer::reports)
             .filter(|it| it.name != node && self.spec.node(&it.name).is_some())
-            .filter(|it| it.health != "healthy" && keeps_exiting(&it.state, it.restarts > 0))
+            .filter(|it| !it.is_healthy() && keeps_exiting(&it.state, it.restarts > 0))
             .map(|it| it.name.as_str())
             .collect();
         costs_quorum(crashed.len(), self.spec.nodes.len()).then(|| crashed.join(", "))
@@ -21,8 +23,9 @@ impl Step<'_> {
 }
 
 /// A node in a crash loop is `starting` for a moment after each backoff.
-fn keeps_exiting(state: &str, has_exited: bool) -> bool {
-    matches!(state, "backing-off" | "crash-loop") || state == "starting" && has_exited
+fn keeps_exiting(state: &MemberState, has_exited: bool) -> bool {
+    matches!(state, MemberState::BackingOff | MemberState::CrashLoop)
+        || *state == MemberState::Starting && has_exited
 }
 
 fn costs_quorum(crashed: usize, voters: usize) -> bool {
@@ -35,8 +38,14 @@ mod tests {
 
     #[test]
     fn only_exits_that_cost_the_quorum_count() {
-        assert!(keeps_exiting("crash-loop", true) && keeps_exiting("starting", true));
-        assert!(!keeps_exiting("starting", false) && !keeps_exiting("running", true));
+        assert!(
+            keeps_exiting(&MemberState::CrashLoop, true)
+                && keeps_exiting(&MemberState::Starting, true)
+        );
+        assert!(
+            !keeps_exiting(&MemberState::Starting, false)
+                && !keeps_exiting(&MemberState::Running, true)
+        );
         assert!(costs_quorum(2, 3) && costs_quorum(1, 2) && costs_quorum(3, 5));
         assert!(!costs_quorum(0, 1) && !costs_quorum(1, 3) && !costs_quorum(2, 5));
     }

@@ -248,7 +248,7 @@ impl AgentPoll {
         Ok(MajorityResponse {
             text: view.text(&self.verdict),
             json,
-            verdict: view.verdict.to_owned(),
+            verdict: host::serde_name(&view.verdict),
             refused,
             group: self.group,
             successor_host,
@@ -286,10 +286,12 @@ impl AgentPoll {
         let mut agents: Vec<AgentView> = agents.collect();
         agents.sort_by(|one, other| one.host.cmp(&other.host));
         let (verdict, successor, unblocked_by) = match &self.verdict {
-            GroupAction::Majority => ("majority", None, Vec::new()),
-            GroupAction::Successor(member) => ("successor", self.host_of(*member), Vec::new()),
-            GroupAction::Join(why) => ("join", None, vec![why.clone()]),
-            GroupAction::Wait(obstacles) => ("wait", None, obstacles.clone()),
+            GroupAction::Majority => (GroupVerdict::Majority, None, Vec::new()),
+            GroupAction::Successor(member) => {
+                (GroupVerdict::Successor, self.host_of(*member), Vec::new())
+            }
+            GroupAction::Join(why) => (GroupVerdict::Join, None, vec![why.clone()]),
+            GroupAction::Wait(obstacles) => (GroupVerdict::Wait, None, obstacles.clone()),
         };
         View {
             schema: 1,
@@ -302,13 +304,34 @@ impl AgentPoll {
     }
 }
 
+/// The `verdict` of the JSON document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GroupVerdict {
+    /// The group has a quorum.
+    Majority,
+    /// A new group can start.
+    Successor,
+    /// A newer group exists.
+    Join,
+    Wait,
+}
+
+impl GroupVerdict {
+    /// Whether an agent of any build means this verdict by `name`.
+    #[must_use]
+    pub fn is(self, name: &str) -> bool {
+        host::serde_name(&self) == name
+    }
+}
+
 /// The JSON document of `control recover`.
 #[derive(Debug, Serialize)]
 struct View {
     schema: u32,
     group: String,
     agents: Vec<AgentView>,
-    verdict: &'static str,
+    verdict: GroupVerdict,
     successor: Option<String>,
     unblocked_by: Vec<String>,
 }

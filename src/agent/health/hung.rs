@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use control::ControlState;
 use host::{
-    LinkState,
+    LinkState, MemberState,
     problem::{AdvisedCommand, Precondition, Problem, ProblemCode, Remedy},
 };
 use plan::DataDir;
@@ -84,7 +84,7 @@ pub(crate) fn needs_restart(
     let is_restarting = |other: &String| {
         evidence
             .report(other)
-            .is_some_and(|it| matches!(it.state.as_str(), "stopping" | "starting"))
+            .is_some_and(|it| matches!(it.state, MemberState::Stopping | MemberState::Starting))
     };
     evidence.silence(node) >= Some(after)
         && evidence.vitals(node).is_some_and(|it| it.ready_for.is_some() && it.read_only.is_none())

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use base::{ErrorChain, MemberId, Term};
+use control::EventKind;
 use control::{ControlState, Entry};
 use tokio::time::{Duration, Instant};
 
@@ -92,7 +93,7 @@ async fn current_leader(cluster: &AgentContext) -> Option<(Term, MemberId)> {
 
 /// Whether an earlier leader agent has recorded the same event since the cluster was formed.
 fn is_recorded(state: &ControlState, text: &str) -> bool {
-    let mut recent = state.events.iter().rev().take_while(|event| event.kind != "lineage");
+    let mut recent = state.events.iter().rev().take_while(|event| event.kind != EventKind::Lineage);
     recent.any(|event| event.what == text)
 }
 

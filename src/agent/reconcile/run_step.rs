@@ -57,7 +57,7 @@ pub(crate) async fn carry_out(
         _ if has_worked => "",
         // The request continues without the transfer (R11).
         Action::MoveLeader { .. } if !is_forbidden => "not done: ",
-        _ => "failed: ",
+        _ => host::STEP_FAILED,
     };
     step.progress.step_done(format!("{description}: {verb}{text}")).await;
     if !is_forbidden

@@ -61,7 +61,7 @@ pub(crate) struct View {
 /// The `verdict` of the JSON document: [`RecoveryVerdict`] without its data, and one more case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Conclusion {
+pub enum Conclusion {
     /// The cluster has a quorum.
     Serves,
     /// Restarting the nodes may restore the quorum.
@@ -75,6 +75,12 @@ pub(crate) enum Conclusion {
 }
 
 impl Conclusion {
+    /// Whether an agent of any build means this verdict by `name`.
+    #[must_use]
+    pub fn is(self, name: &str) -> bool {
+        self.as_str() == name
+    }
+
     /// The name in JSON and in the API.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
@@ -90,7 +96,7 @@ impl Conclusion {
 /// The `class` of a voter in the JSON document: [`Class`] without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(crate) enum VoterClass {
+pub enum VoterClass {
     Live,
     Lost,
     Fenced,
@@ -99,6 +105,12 @@ pub(crate) enum VoterClass {
 }
 
 impl VoterClass {
+    /// Whether an agent of any build means this class by `name`.
+    #[must_use]
+    pub fn is(self, name: &str) -> bool {
+        host::serde_name(&self) == name
+    }
+
     const fn of(class: &Class) -> Self {
         match class {
             Class::Live(_) => Self::Live,
@@ -359,7 +371,7 @@ impl View {
                     let open = open.into_iter().map(name).collect::<Vec<_>>().join(", ");
                     self.missing.push(format!(
                         "the log of {open} may be intact, so a backup cannot be used yet; if its \
-                         host is permanently lost, pass `--confirm-lost HOST`"
+                         host is permanently lost, add `--lost HOST`"
                     ));
                 }
                 if lineage::lacks_only_a_log(evidence) {
@@ -450,7 +462,7 @@ fn steps(request: &RecoveryRequest, evidence: &Evidence) -> Vec<String> {
         Step::AnswerLost(member) => format!("start the agent on {}", location(*member)),
         Step::Confirm(member) => {
             format!(
-                "if {} is permanently lost, power it off and pass `--confirm-lost {}`",
+                "if {} is permanently lost, power it off and add `--lost {}`",
                 location(*member),
                 location(*member)
             )

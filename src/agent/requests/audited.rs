@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use control::ControlState;
+use control::EventKind;
+use control::EventOutcome;
 use futures::StreamExt as _;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Duration, timeout};
@@ -104,10 +106,10 @@ impl Drop for Operation {
 fn finished_steps(state: &ControlState, goal: u64, after_event: u64) -> Vec<String> {
     let events: Vec<_> = state.events.iter().filter(|it| it.number > after_event).collect();
     let settled_since = state.settled.as_ref().map_or(0, |it| (it.number + 1).saturating_sub(goal));
-    let mut goals = events.rsplit(|it| it.kind == "settled");
+    let mut goals = events.rsplit(|it| it.kind == EventKind::Settled);
     let own = goals.nth(usize::try_from(settled_since).unwrap_or(usize::MAX)).unwrap_or_default();
     own.iter()
-        .filter(|it| it.kind == "step" && it.outcome == "done")
+        .filter(|it| it.kind == EventKind::Step && it.outcome == EventOutcome::Done)
         .map(|it| it.what.clone())
         .collect()
 }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use control::EventKind;
 use control::{
     ControlError, ControlState, DRAIN_VERSION, Drain, DrainEntry, DrainPhase, Entry, Leadership,
 };
@@ -376,8 +377,11 @@ fn unchanged(state: &ControlState, target: &Drain) -> String {
 
 fn why_cancelled(state: &ControlState, drain: &Drain) -> String {
     let of_host = format!(" {}", drain.holder());
-    let own =
-        state.events.iter().rev().filter(|it| it.kind == "drain" && it.what.ends_with(&of_host));
+    let own = state
+        .events
+        .iter()
+        .rev()
+        .filter(|it| it.kind == EventKind::Drain && it.what.ends_with(&of_host));
     let cause = own.take_while(|it| !it.what.starts_with("drain")).last();
     let cause = cause.map(|event| format!(" ({})", event.why)).unwrap_or_default();
     format!("the drain was cancelled{cause}; see `etcd-manager events`")

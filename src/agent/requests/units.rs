@@ -80,7 +80,7 @@ pub(super) async fn refusal(cluster: &AgentContext) -> Option<String> {
     cluster.control.state().lineage()?.adopted?;
     let spec = cluster.spec().ok()??;
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
-    let healthy = answers.iter().flat_map(HostAnswer::reports).filter(|it| it.health == "healthy");
+    let healthy = answers.iter().flat_map(HostAnswer::reports).filter(|it| it.is_healthy());
     if healthy.count() < spec.nodes.len() {
         return None;
     }

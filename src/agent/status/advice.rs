@@ -1,22 +1,26 @@
 //! Chooses the one next step that `status` recommends. Pure.
 
-use control::GoalOutcome;
-use host::problem::{AdvisedCommand, Area, Precondition, Problem, ProblemCode, Remedy, Severity};
+use std::collections::BTreeSet;
+
+use control::EventOutcome;
+use host::{
+    LastExit,
+    problem::{AdvisedCommand, Area, Precondition, Problem, ProblemCode, Remedy, Severity},
+};
+use spec::Goal;
 
 use crate::{
     group::readdressing,
     quorum_loss::Grounds,
     recovery::view::save_last_copy,
     status::{
-        Advice, StatusReport, drain, legacy,
+        StatusReport, drain, legacy,
         reachability::{expired_certificate, unless_lost, without_control_group},
         situation::{QuorumLoss, Recovery, Situation},
         space::{can_reclaim, is_below_quota, is_quota_full},
     },
 };
-
-/// `doctor` leaves this clause out of its own output.
-pub(crate) const SEE_DOCTOR: &str = "; `etcd-manager doctor` looks for the cause";
+use supervise::Cause;
 
 type Rule = fn(&StatusReport, &Situation) -> Option<Remedy>;
 
@@ -78,8 +82,8 @@ pub(super) fn next_step(report: &StatusReport, situation: &Situation) -> Option<
     RULES.iter().filter(|(when, _)| applies(*when)).find_map(|(_, rule)| rule(report, situation))
 }
 
-/// The next step if no rule applies. It needs only the document, so it serves older agents too.
-pub(super) fn fallback(report: &StatusReport) -> Option<Remedy> {
+/// The next step if no rule applies.
+fn fallback(report: &StatusReport) -> Option<Remedy> {
     if report.cluster.is_empty() {
         let text = "to take over a running cluster, use `etcd-manager adopt`. To get a lost one back, use `etcd-manager restore`. To create an empty one";
         return report
@@ -113,16 +117,21 @@ pub(super) fn fallback(report: &StatusReport) -> Option<Remedy> {
         .then(|| Remedy::run("check the hosts for the cause", AdvisedCommand::Doctor))
 }
 
+/// Completes the result of the rules. It needs only the document, so it serves older agents too.
+pub(super) fn conclude(report: &StatusReport, repair: Option<Remedy>) -> Option<Remedy> {
+    finish_upgrade(report, repair.as_ref()).or(repair).or_else(|| fallback(report))
+}
+
 /// The next step for a healthy, idle cluster with mixed builds. It replaces a plain `apply`, which
-/// upgrades no agent. It needs only the document, because the reporting agent may be an older one.
-pub(super) fn finish_upgrade(report: &StatusReport) -> Option<Remedy> {
+/// upgrades no agent.
+fn finish_upgrade(report: &StatusReport, repair: Option<&Remedy>) -> Option<Remedy> {
     report.builds.as_ref()?;
-    let is_next = match &report.advice {
-        Some(advice) => advice.command == Some(apply(report).to_string()),
+    let is_next = match repair {
+        Some(repair) => repair.command == Some(apply(report)) && legacy::is_unconditional(repair),
         None => report.converged && !report.problems().iter().any(Problem::is_failure),
     };
     let is_healthy = report.hosts.iter().all(|it| it.answers)
-        && report.members.iter().all(|it| it.health == "healthy");
+        && report.members.iter().all(host::MemberReport::is_healthy);
     let is_held = report.paused.is_some() || report.drain.is_some();
     let text = "bring all agents to one build. For packages or a downgrade, see docs/handbook/upgrades.md. To finish an interrupted upgrade, use the workstation and run";
     let mut arguments = Vec::<String>::from(apply(report));
@@ -133,16 +142,10 @@ pub(super) fn finish_upgrade(report: &StatusReport) -> Option<Remedy> {
 }
 
 impl StatusReport {
-    /// The next step with its command apart from its text, whatever the agent's build.
-    pub(super) fn next_step(&self) -> Option<Advice> {
-        if let Some(next) = finish_upgrade(self) {
-            return Some(Advice::apart(&next));
-        }
-        match (&self.next, &self.advice) {
-            (Some(next), _) => Some(Advice::apart(next)),
-            (None, Some(advice)) => Some(legacy::apart(advice)),
-            (None, None) => fallback(self).as_ref().map(Advice::apart),
-        }
+    /// The next step, whatever the agent's build.
+    #[must_use]
+    pub fn next_step(&self) -> Option<Remedy> {
+        self.next.clone().or_else(|| conclude(self, self.advice.as_ref().map(legacy::remedy)))
     }
 }
 
@@ -210,9 +213,10 @@ fn replace_damaged(report: &StatusReport, situation: &Situation) -> Option<Remed
     }
     // After a rollback of its whole host, a member's files look intact. Only its leader knows better.
     let member = report.members.iter().find(|member| {
-        let cause = member.last_exit.as_ref().map(|exit| exit.cause.as_str());
+        let is_damage =
+            |exit: &LastExit| exit.is(Cause::DataLost) || exit.is(Cause::DataDirDamaged);
         situation.to_start.contains(&member.name)
-            && matches!(cause, Some("data-lost" | "data-dir-damaged"))
+            && member.last_exit.as_ref().is_some_and(is_damage)
     })?;
     let text =
         "the node cannot run on its data. Unless the wrong disk is mounted, replace the member";
@@ -224,7 +228,7 @@ fn replace_damaged(report: &StatusReport, situation: &Situation) -> Option<Remed
 fn add_user(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let user = situation.missing_user.clone()?;
     let text = "create the missing user from the workstation; the hosts lack its password";
-    let is_healthy = report.members.iter().all(|it| it.health == "healthy");
+    let is_healthy = report.members.iter().all(host::MemberReport::is_healthy);
     is_healthy.then(|| Remedy::run(text, AdvisedCommand::AddUser { user }))
 }
 
@@ -257,7 +261,7 @@ fn start_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy>
     nodes.first()?;
     // Without names, the command waits for every node.
     let is_rest_healthy =
-        report.members.iter().all(|it| it.health == "healthy" || nodes.contains(&it.name));
+        report.members.iter().all(|it| it.is_healthy() || nodes.contains(&it.name));
     if unstartable.is_empty() && is_rest_healthy {
         nodes.clear();
     }
@@ -265,8 +269,12 @@ fn start_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy>
 }
 
 fn start_text(report: &StatusReport) -> &'static str {
-    let interrupted = host::serde_name(&GoalOutcome::Interrupted);
-    if report.last.as_ref().is_some_and(|it| it.goal == "stop" && it.outcome == interrupted) {
+    let stop = Goal::Stop { nodes: BTreeSet::new() };
+    if report
+        .last
+        .as_ref()
+        .is_some_and(|it| it.goal == stop.as_str() && it.outcome == EventOutcome::Held)
+    {
         "the last `stop` was interrupted. Repeat it with the same arguments to finish, or start the stopped nodes"
     } else {
         "start the nodes that were stopped"
@@ -275,7 +283,7 @@ fn start_text(report: &StatusReport) -> &'static str {
 
 fn apply_for_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     situation.unstartable.first()?;
-    Some(if report.bootstrap.as_deref() == Some("formed") {
+    Some(if report.bootstrap == Some(host::serde_name(&control::BootstrapPhase::Formed)) {
         apply_despite(&situation.unstartable, report)
     } else {
         Remedy::run("create the cluster", apply(report))
@@ -299,7 +307,7 @@ fn move_from_lost_host(_: &StatusReport, situation: &Situation) -> Option<Remedy
 fn without_host(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let (node, host) = situation.unreachable.clone()?;
     let text = format!(
-        "bring back {host} and its agent{SEE_DOCTOR}. If it was reinstalled, join it again and run `etcd-manager apply`"
+        "bring back {host} and its agent. If it was reinstalled, join it again and run `etcd-manager apply`"
     );
     if report.quorum.tolerance < 0 || report.rebuilding.is_some() {
         return Some(Remedy::manual(text));
@@ -316,7 +324,7 @@ fn for_crash(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
         drain.is_some_and(|it| it.nodes.contains(name) || situation.without_data.contains(name))
     };
     let mut members = report.members.iter().filter(|it| !is_held(&it.name));
-    let node = &members.find(|it| it.restarts > 0 && it.health != "healthy")?.name;
+    let node = &members.find(|it| it.restarts > 0 && !it.is_healthy())?.name;
     let text = format!(
         "see why {node} exits with `etcd-manager logs {node}`. If the last change of the spec is the cause, correct it and run"
     );
@@ -429,10 +437,12 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Remedy {
 
 #[cfg(test)]
 mod tests {
+    use host::MemberHealth;
+
     use super::*;
     use crate::status::{
         LastRequest,
-        tests::{healthy, report},
+        fixtures::{healthy, report},
     };
 
     fn idle() -> Situation {
@@ -468,7 +478,7 @@ mod tests {
     fn start_is_not_advised_for_a_node_on_an_unreachable_host() {
         let mut report = StatusReport { converged: false, ..healthy() };
         report.hosts[2].answers = false;
-        "unknown".clone_into(&mut report.members[2].health);
+        report.members[2].health = MemberHealth::Unknown;
         let unreachable = Some(("n3".to_owned(), report.hosts[2].host.clone()));
         let mut situation = Situation { stopped: vec!["n3".to_owned()], unreachable, ..idle() };
         assert_eq!(next_step(&report, &situation).unwrap().only_if, Some(Precondition::HostIsLost));
@@ -483,13 +493,14 @@ mod tests {
 
     #[test]
     fn an_interrupted_upgrade_is_finished_over_ssh() {
-        let command = |report: &StatusReport| report.next_step().unwrap().command.unwrap();
+        let command =
+            |report: &StatusReport| report.next_step().unwrap().command.unwrap().to_string();
         let mut report = StatusReport { builds: report().builds, ..healthy() };
         assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
         report.converged = false;
-        report.advice = Some(Advice::from(&apply_despite(&[], &report)));
+        report.advice = Some(crate::Advice::from(&apply_despite(&[], &report)));
         assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
-        "unhealthy".clone_into(&mut report.members[0].health);
+        report.members[0].health = MemberHealth::Unhealthy;
         assert_eq!(command(&report), "etcd-manager apply cluster.toml");
     }
 
@@ -505,7 +516,7 @@ mod tests {
     #[test]
     fn the_advice_to_start_mentions_an_interrupted_stop() {
         let mentions = |goal: &str, outcome: &str| {
-            let (goal, outcome) = (goal.to_owned(), outcome.to_owned());
+            let (goal, outcome) = (goal.to_owned(), outcome.into());
             let last =
                 Some(LastRequest { goal, outcome, reason: String::new(), rolled_back: None });
             start_text(&StatusReport { last, ..report() }).contains("interrupted")

@@ -90,7 +90,7 @@ mod tests {
         let drain =
             Drain { host: "h".to_owned(), phase: DrainPhase::Suspended, ..Drain::default() };
         assert!(report(&drain, 0).text.contains("do not reboot it"));
-        let next = end_later(&crate::status::tests::report(), &drain);
+        let next = end_later(&crate::status::fixtures::report(), &drain);
         assert!(next.unwrap().text.starts_with("run `drain` again"));
     }
 }

@@ -2,6 +2,7 @@
 
 use control::ControlState;
 use host::{
+    MemberState,
     problem::{Problem, ProblemCode, Remedy},
     serde_name,
 };
@@ -56,14 +57,11 @@ pub(super) fn evaluate(facts: &StatusFacts) -> StatusReport {
     }
     legacy::write_findings(&mut report, &findings);
     report.problems = Some(problems::complete(&report, findings));
-    match advice::next_step(&report, &situation) {
-        Some(next) => report.set_next(next),
-        None => report.next = advice::fallback(&report),
-    }
-    match advice::finish_upgrade(&report) {
-        Some(next) if report.advice.is_some() => report.set_next(next),
-        Some(next) => report.next = Some(next),
-        None => {}
+    let repair = advice::next_step(&report, &situation);
+    let is_repair = repair.is_some();
+    match advice::conclude(&report, repair) {
+        Some(next) if is_repair => report.set_next(next),
+        next => report.next = next,
     }
     report
 }
@@ -79,7 +77,7 @@ fn describe_cluster(report: &mut StatusReport, facts: &StatusFacts, cluster: &Cl
     report.members = members(state, spec, observation, answers);
     clear_stale_leaders(&mut report.members);
     for member in report.members.iter_mut().filter(|it| cluster.unobserved.contains(&it.name)) {
-        "unknown".clone_into(&mut member.state);
+        member.state = MemberState::Unknown;
     }
     report.hosts.clone_from(&cluster.hosts);
     report.maintenance = maintenance(state, answers);
@@ -148,7 +146,7 @@ fn frame(facts: &StatusFacts) -> StatusReport {
             .map(|it| if it.request.restores() { "restore" } else { "recovery" }.to_owned()),
         last: state.settled.as_ref().map(|settled| LastRequest {
             goal: settled.goal.as_str().to_owned(),
-            outcome: serde_name(&settled.outcome),
+            outcome: settled.outcome.into(),
             reason: settled.reason.clone(),
             rolled_back: settled.rolled_back.clone(),
         }),

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use control::ControlState;
 use futures::future::join_all;
+use host::RaftRole;
 use plan::{Fact, Member, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, host_and_port};
 use wire::agentpb::StoreListing;
@@ -196,12 +197,11 @@ fn hosts(
             version: agent.map(|(_, agent)| agent.build.clone()).unwrap_or_default(),
             entry_version: agent.map_or(0, |(_, agent)| agent.entry_version),
             role: match agent {
-                None => "none",
-                Some((member, _)) if Some(member) == leader => "leader",
-                Some(_) if is_voter => "follower",
-                Some(_) => "learner",
-            }
-            .to_owned(),
+                None => RaftRole::Outside,
+                Some((member, _)) if Some(member) == leader => RaftRole::Leader,
+                Some(_) if is_voter => RaftRole::Follower,
+                Some(_) => RaftRole::Learner,
+            },
             answers: answer.facts.is_ok(),
             answers_client: false,
             lost: answer.facts.is_err()

@@ -1,7 +1,9 @@
 //! Converts between the list of problems and the sentences in `notes`, `warnings` and `advice`. Builds
 //! up to a4f8a3e have only those fields and search their text, so do not reword these constants. Pure.
 
-use host::problem::{Precondition, Problem, ProblemCode, Remedy, Severity, Subject};
+use host::problem::{
+    AdvisedCommand, Precondition, Problem, ProblemCode, Remedy, Severity, Subject,
+};
 
 use crate::{
     group_membership::catch_up::STATE_IS_BEHIND,
@@ -43,7 +45,7 @@ pub(super) fn write_findings(report: &mut StatusReport, findings: &[Problem]) {
 
 /// The findings of an agent that sends no list.
 pub(super) fn read_findings(report: &StatusReport) -> Vec<Problem> {
-    let notes = report.notes.iter().filter(|note| *note != LEGACY_NO_QUORUM_NOTE);
+    let notes = report.all_notes();
     let warnings = report.warnings.iter().map(|warning| read_warning(report, warning));
     warnings.chain(notes.map(|note| read_note(report, note))).collect()
 }
@@ -100,24 +102,39 @@ pub(super) fn of_sentences(code: ProblemCode, sentences: &str) -> Problem {
     }
 }
 
+pub(super) const fn is_unconditional(remedy: &Remedy) -> bool {
+    matches!(remedy.only_if, None | Some(Precondition::DiskIsMounted))
+}
+
 /// Scripts run `command`, so one that needs the operator's decision is only at the end of the text.
 impl From<&Remedy> for Advice {
     fn from(remedy: &Remedy) -> Self {
-        match remedy.only_if {
-            None | Some(Precondition::DiskIsMounted) => Self::apart(remedy),
-            Some(_) => Self { text: remedy.to_string(), command: None },
+        if is_unconditional(remedy) {
+            Self {
+                text: remedy.text.clone(),
+                command: remedy.command.as_ref().map(ToString::to_string),
+            }
+        } else {
+            Self { text: remedy.to_string(), command: None }
         }
     }
 }
 
-/// Takes such a command out of the text again.
-pub(super) fn apart(advice: &Advice) -> Advice {
-    match advice.text.strip_suffix('`').and_then(|text| text.rsplit_once(" `")) {
-        Some((text, command))
-            if advice.command.is_none() && command.starts_with("etcd-manager ") =>
-        {
-            Advice { text: text.to_owned(), command: Some(command.to_owned()) }
-        }
-        _ => advice.clone(),
+/// Reads the advice of an agent that sends no remedy.
+pub(super) fn remedy(advice: &Advice) -> Remedy {
+    if let Some(command) = &advice.command {
+        return Remedy { command: AdvisedCommand::parse(command), ..Remedy::manual(&advice.text) };
+    }
+    let quoted = advice.text.strip_suffix('`').and_then(|text| text.rsplit_once(" `"));
+    match quoted.and_then(|(text, command)| Some((text, AdvisedCommand::parse(command)?))) {
+        Some((text, command)) => Remedy::run(text, command).only_if(Precondition::Other),
+        None => Remedy::manual(&advice.text),
+    }
+}
+
+impl StatusReport {
+    /// The entries of `notes`, including those that a problem explains.
+    pub fn all_notes(&self) -> impl Iterator<Item = &String> {
+        self.notes.iter().filter(|note| *note != LEGACY_NO_QUORUM_NOTE)
     }
 }

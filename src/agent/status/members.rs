@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use control::ControlState;
-use host::{MemberReport, describe_health, unknown_member};
+use host::{MemberHealth, MemberReport, RaftRole, describe_health, unknown_member};
 use plan::{Fact, Member, NodeObservation, Observation, Process, Role};
 use spec::{ClusterSpec, NodeSpec};
 
@@ -89,7 +89,7 @@ pub(super) fn members(
                 let dir = member.data_dir.as_deref().unwrap_or("its data directory");
                 member.reason =
                     Some(format!("it cannot restart: {dir} has been removed or emptied"));
-                "unhealthy".clone_into(&mut member.health);
+                member.health = MemberHealth::Unhealthy;
             }
             let reporter = answers.iter().find(|it| it.reports().any(|it| it.name == name));
             let hosts = [
@@ -109,7 +109,7 @@ pub(super) fn members(
 
 /// A leader whose disk is frozen does not learn that a later term has started.
 pub fn clear_stale_leaders(members: &mut [MemberReport]) {
-    let leads = |it: &MemberReport| it.role.as_deref() == Some("leader");
+    let leads = |it: &MemberReport| it.is_leader();
     let term = members.iter().filter(|it| leads(it)).filter_map(|it| it.term).max();
     for member in members.iter_mut().filter(|it| leads(it) && it.term < term) {
         member.role = None;
@@ -138,9 +138,9 @@ fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>
         member.non_voting = listed.learner;
         member.peer_urls.clone_from(&listed.peer_urls);
         // A promoted member reports itself as a learner until it has applied the promotion.
-        let is_promoted = !listed.learner && member.role.as_deref() == Some("learner");
+        let is_promoted = !listed.learner && member.is_learner();
         if is_promoted {
-            member.role = Some("follower".to_owned());
+            member.role = Some(RaftRole::Follower);
         }
         if !listed.client_urls.is_empty() {
             member.client_urls.clone_from(&listed.client_urls);
@@ -182,7 +182,7 @@ mod tests {
     fn a_promoted_member_is_shown_as_follower_before_it_has_applied_the_promotion() {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n";
         let spec = spec::parse("cluster.toml".as_ref(), text).expect("a spec").spec;
-        for (learner, shown) in [(false, "follower"), (true, "learner")] {
+        for (learner, shown) in [(false, RaftRole::Follower), (true, RaftRole::Learner)] {
             let listed = Member {
                 id: MemberId::new(7),
                 name: "n1".to_owned(),
@@ -190,20 +190,22 @@ mod tests {
                 client_urls: Vec::new(),
                 learner,
             };
-            let mut member =
-                MemberReport { role: Some("learner".to_owned()), ..unknown_member("n1") };
+            let mut member = MemberReport { role: Some(RaftRole::Learner), ..unknown_member("n1") };
             placed(&mut member, &spec, Some(&listed));
-            assert_eq!((member.role.as_deref(), member.non_voting), (Some(shown), learner));
+            assert_eq!((member.role, member.non_voting), (Some(shown), learner));
         }
     }
 
     #[test]
     fn only_the_leader_of_the_latest_term_is_shown() {
         let mut members = [(2, "leader"), (3, "leader"), (4, "follower")].map(|(term, role)| {
-            MemberReport { term: Some(term), role: Some(role.to_owned()), ..unknown_member("n") }
+            MemberReport { term: Some(term), role: Some(role.into()), ..unknown_member("n") }
         });
         clear_stale_leaders(&mut members);
-        assert_eq!(members.map(|it| it.role.unwrap_or_default()), ["", "leader", "follower"]);
+        assert_eq!(
+            members.map(|it| it.role.unwrap_or_default().to_string()),
+            ["", "leader", "follower"]
+        );
     }
 
     fn host(number: u8, version: &str, entry_version: u32) -> HostReport {
@@ -213,7 +215,7 @@ mod tests {
             agent: None,
             version: version.to_owned(),
             entry_version,
-            role: "follower".to_owned(),
+            role: RaftRole::Follower,
             answers: true,
             answers_client: false,
             lost: false,

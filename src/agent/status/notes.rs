@@ -34,7 +34,7 @@ pub(super) fn notes(facts: &StatusFacts, cluster: &ClusterFacts) -> Vec<Problem>
     if state.awaits_restore {
         notes.push(Problem::of_cluster(ProblemCode::AwaitsRestore, progress::AWAITS_RESTORE));
     }
-    notes.extend(of_plan(plan, stale.is_none()));
+    notes.extend(of_plan(plan, plan::mixed::warning(observation), stale.is_none()));
     notes.extend(plan.steps.iter().map(|step| {
         Problem::of_cluster(ProblemCode::ChangePending, format!("{}: {}", step.action, step.reason))
     }));
@@ -45,9 +45,14 @@ pub(super) fn notes(facts: &StatusFacts, cluster: &ClusterFacts) -> Vec<Problem>
 }
 
 /// With a stale state, a recently added member would look like drift, and the operator might remove it.
-fn of_plan(plan: &Plan, is_current: bool) -> impl Iterator<Item = Problem> {
+/// The warning about `mixing` concerns what the spec asks for, and is thus no difference from it.
+fn of_plan(
+    plan: &Plan,
+    mixing: Option<plan::Note>,
+    is_current: bool,
+) -> impl Iterator<Item = Problem> {
     let reliable = plan.notes.iter().filter(move |note| is_current || note.kind != NoteKind::Drift);
-    reliable.filter(|note| !note.is_about_mixing()).map(|note| {
+    reliable.filter(move |note| Some(*note) != mixing.as_ref()).map(|note| {
         let code = match note.kind {
             NoteKind::Refused => ProblemCode::ChangeRefused,
             NoteKind::Blocked => ProblemCode::ChangeBlocked,

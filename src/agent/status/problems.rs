@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use host::{
-    MemberReport,
+    MemberHealth, MemberReport, MemberState,
     problem::{Area, Problem, ProblemCode, Remedy, Severity, Subject},
     reports_full_quota,
 };
@@ -12,6 +12,7 @@ use spec::host_and_port;
 use crate::status::{
     HostReport, StatusReport, client_certificates::ClientCertificateReport, legacy,
 };
+use supervise::Cause;
 
 /// With less free space, a member cannot start its next log file.
 const DISK_FULL_BYTES: u64 = 64 << 20;
@@ -190,20 +191,19 @@ fn of_member(
     let is_diagnosed =
         findings.iter().any(|it| it.subject == subject && it.code.area() == Area::Members);
     // The problem about the quota covers the members that only reject writes.
-    let is_well =
-        member.health == "healthy" || member.pid.is_some() && reports_full_quota(&member.errors);
+    let is_well = member.is_healthy() || member.pid.is_some() && reports_full_quota(&member.errors);
     if is_well && !is_diagnosed {
         return None;
     }
     findings.retain(|it| it.subject != subject || it.code != ProblemCode::MemberRestarted);
-    let is_unobserved = member.health == "unknown"
+    let is_unobserved = member.health == MemberHealth::Unknown
         && report.hosts.iter().any(|it| !it.answers && host_of(member) == Some(&it.host));
     if is_diagnosed || is_unobserved {
         let is_lost = report.hosts.iter().any(|it| it.lost && host_of(member) == Some(&it.host));
         let is_explained = |code: &ProblemCode| {
             *code == ProblemCode::ChangeWaiting
                 || is_lost && *code == ProblemCode::Drift
-                || member.state == "crash-loop" && *code == ProblemCode::ChangeBlocked
+                || member.state == MemberState::CrashLoop && *code == ProblemCode::ChangeBlocked
         };
         findings.retain(|it| it.subject != subject || !is_explained(&it.code));
         return None;
@@ -211,8 +211,8 @@ fn of_member(
     let notes =
         findings.extract_if(.., |it| it.subject == subject && it.severity == Severity::Note);
     let notes = Vec::from_iter(notes);
-    let only_waits =
-        notes.iter().all(|it| it.code == ProblemCode::ChangeWaiting) && member.state == "running";
+    let only_waits = notes.iter().all(|it| it.code == ProblemCode::ChangeWaiting)
+        && member.state == MemberState::Running;
     if only_waits && member.errors == ["etcdserver: no leader"] {
         return Some(Problem::of_node(
             ProblemCode::MemberUnhealthy,
@@ -230,7 +230,7 @@ fn describe(member: &MemberReport, notes: &[Problem]) -> Problem {
     let mut remedies =
         Vec::from_iter(notes.iter().flat_map(|it| &it.remedy).map(Remedy::to_string));
     let exit = relevant_exit(member);
-    let was_stopped = exit.is_some_and(|exit| exit.cause == "stopped");
+    let was_stopped = exit.is_some_and(|exit| exit.is(Cause::Stopped));
     let reason = member.reason.as_deref().unwrap_or("reason unknown");
     let cause = reason.split_once(": ").map_or(reason, |(_, cause)| cause);
     let is_explained = member.pid.is_none() && was_stopped && !parts.is_empty();
@@ -260,7 +260,8 @@ fn relevant_exit(member: &MemberReport) -> Option<&host::LastExit> {
 }
 
 /// The member's host. Older agents do not report it, but it is usually in the peer URL.
-pub(crate) fn host_of(member: &MemberReport) -> Option<&str> {
+#[must_use]
+pub fn host_of(member: &MemberReport) -> Option<&str> {
     member.host.as_deref().or_else(|| Some(host_and_port(member.peer_urls.first()?)?.0))
 }
 

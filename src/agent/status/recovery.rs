@@ -49,7 +49,7 @@ pub(super) fn recovery_note(
         }
         RecoveryMode::Auto if grounds.depends_on_unreachable && spec.recovery.fence.is_none() => {
             needed("").advising(
-                "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`",
+                "if that host is permanently lost, run `etcd-manager recover --lost HOST`",
             )
         }
         RecoveryMode::Auto => {

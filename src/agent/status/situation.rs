@@ -11,6 +11,7 @@ use crate::{
     quorum_loss::{self, Grounds},
     status::{StatusReport, accounts::missing_user, facts::ClusterFacts, manual_restore},
 };
+use supervise::Cause;
 
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -89,7 +90,7 @@ impl Situation {
     pub(super) fn correct_remedies(&self, report: &mut StatusReport, findings: &mut [Problem]) {
         let drain = self.drain.as_ref().filter(|it| it.keeps_nodes_down());
         for member in &mut report.members {
-            let Some(exit) = member.last_exit.as_mut().filter(|it| it.cause == "stopped") else {
+            let Some(exit) = member.last_exit.as_mut().filter(|it| it.is(Cause::Stopped)) else {
                 continue;
             };
             if let Some(drain) = drain.filter(|it| it.nodes.contains(&member.name)) {

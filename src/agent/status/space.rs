@@ -3,7 +3,7 @@
 use base::shown_bytes;
 use control::Drain;
 use host::{
-    MemberReport,
+    MemberHealth, MemberReport,
     problem::{Problem, ProblemCode},
     reports_full_quota,
 };
@@ -19,7 +19,8 @@ const REVISIONS_MIN: u64 = 10_000;
 const USAGE: &str = "`etcd-manager backup usage` shows what uses the space";
 
 /// Whether the cluster refuses writes because a quota is full.
-pub(super) fn is_quota_full(report: &StatusReport) -> bool {
+#[must_use]
+pub fn is_quota_full(report: &StatusReport) -> bool {
     report.members.iter().any(|member| reports_full_quota(&member.errors))
 }
 
@@ -46,12 +47,12 @@ fn all_fit(members: &[MemberReport], bytes: fn(&MemberReport) -> Option<u64>) ->
 pub(super) fn mark_full_quota(report: &mut StatusReport) {
     for member in report.members.iter_mut().filter(|member| reports_full_quota(&member.errors)) {
         report.converged = false;
-        if member.health != "healthy" {
+        if !member.is_healthy() {
             continue;
         }
-        "unhealthy".clone_into(&mut member.health);
+        member.health = MemberHealth::Unhealthy;
         member.reason = Some("it rejects writes because the space quota was exceeded".to_owned());
-        if member.role.as_deref() != Some("learner") {
+        if !member.is_learner() {
             report.quorum.healthy = report.quorum.healthy.saturating_sub(1);
         }
     }
@@ -96,8 +97,8 @@ pub(super) fn space_warnings(
 
 /// A member that is not healthy while a stock etcd serves.
 fn blocks_defragmentation(members: &[MemberReport]) -> Option<&str> {
-    let down = members.iter().find(|it| it.health != "healthy")?;
-    let mut serving = members.iter().filter(|it| it.health == "healthy");
+    let down = members.iter().find(|it| !it.is_healthy())?;
+    let mut serving = members.iter().filter(|it| it.is_healthy());
     serving.any(|it| it.program.is_some() && !it.is_etcd_node()).then_some(down.name.as_str())
 }
 

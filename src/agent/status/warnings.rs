@@ -18,6 +18,7 @@ use crate::{
         space::space_warnings,
     },
 };
+use supervise::Cause;
 
 /// Warn below this much free disk space. The WAL grows by 64 MiB at a time.
 const FREE_MIN: u64 = 512 * 1024 * 1024;
@@ -76,9 +77,7 @@ pub(super) fn of_members(report: &StatusReport) -> Vec<Problem> {
     // A cluster of one or two members never survives a failure, so a warning would be noise.
     let is_thin = report.members.len() >= 3 && report.quorum.tolerance == 0;
     let thin = is_thin.then(|| {
-        let votes = |member: &&MemberReport| {
-            member.health == "healthy" && member.role.as_deref() != Some("learner")
-        };
+        let votes = |member: &&MemberReport| member.is_healthy() && !member.is_learner();
         let rest = report.members.iter().filter(|member| !votes(member));
         let rest: Vec<&str> = rest.map(|member| member.name.as_str()).collect();
         let cause = if rest.is_empty() { "" } else { "; unhealthy or not voting: " };
@@ -179,7 +178,7 @@ fn full(member: &MemberReport) -> Option<Problem> {
 
 fn slow(member: &MemberReport) -> Option<Problem> {
     let took = member.fsync_ms.filter(|took| *took > base::millis(host::SLOW_FSYNC))?;
-    let (effect, remedy) = if member.role.as_deref() == Some("leader") {
+    let (effect, remedy) = if member.is_leader() {
         (
             " on the leader delays every write",
             "if this persists, leadership moves to a healthy member with a faster disk, if there is one (see `etcd-manager events`)",
@@ -205,7 +204,7 @@ fn flapping(member: &MemberReport) -> Option<Problem> {
     let MemberReport { name, restarts, uptime_s, last_exit, .. } = member;
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
     let last = last_exit.as_ref().filter(|_| *restarts >= RESTARTS_MAX && is_recent)?;
-    let exit = if last.cause == "unknown" { "not observed, as after a reboot" } else { &last.text };
+    let exit = if last.is(Cause::Unknown) { "not observed, as after a reboot" } else { &last.text };
     let text = format!("{name}{RESTARTED}{restarts} times; last exit: {exit}");
     Some(
         Problem::new(ProblemCode::MemberRestarted, Subject::Node(name.clone()), text)
@@ -225,10 +224,12 @@ fn stalled_tasks(answer: &HostAnswer) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use host::MemberHealth;
+
     use host::LastExit;
 
     use super::*;
-    use crate::status::{QuorumReport, tests::report};
+    use crate::status::{QuorumReport, fixtures::report};
 
     #[test]
     fn a_healthy_cluster_has_no_warnings_and_each_problem_has_one() {
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!(of_members(&report), []);
         report.quorum.tolerance = 0;
         let member = &mut report.members[0];
-        member.health = "unhealthy".to_owned();
+        member.health = MemberHealth::Unhealthy;
         member.disk_free_bytes = Some(1 << 20);
         member.fsync_ms = Some(250);
         member.version = Some("3.5.2".to_owned());

@@ -16,8 +16,7 @@ pub(super) fn weak_points(report: &StatusReport, observation: &Observation) -> V
         .map(|voter| report.members.iter().find(|it| it.id == Some(voter.id.to_string())));
     // The location of a voter that the agents do not manage is unknown.
     let Some(voters) = voters.collect::<Option<Vec<&MemberReport>>>() else { return Vec::new() };
-    let available =
-        voters.iter().filter(|it| report.quorum.tolerance < 1 || it.health == "healthy");
+    let available = voters.iter().filter(|it| report.quorum.tolerance < 1 || it.is_healthy());
     let mut placed: Vec<_> = available
         .map(|it| Placement {
             node: &it.name,

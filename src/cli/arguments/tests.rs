@@ -171,3 +171,52 @@ fn every_advised_command_is_accepted() {
         }
     }
 }
+
+#[test]
+fn every_option_under_a_heading_exists() {
+    let program = command();
+    for (path, headings) in headings::HEADINGS {
+        let found = path.split(' ').fold(&program, |it, name| it.find_subcommand(name).unwrap());
+        for (heading, names) in *headings {
+            let under = found.get_arguments().filter(|it| it.get_help_heading() == Some(heading));
+            assert_eq!(under.count(), names.split(' ').count(), "{path}: {heading}");
+        }
+    }
+}
+
+#[test]
+fn released_spellings_work_but_are_hidden() {
+    for (path, released, rest) in [
+        ("recover", "--confirm-lost", "h"),
+        ("control recover", "--confirm-lost", "h"),
+        ("restore", "--confirm-lost", ""),
+        ("restore", "--key-file", "k"),
+        ("backup verify", "--key-file", "k --from b"),
+        ("init", "--key-file", "k --from b"),
+    ] {
+        let parse = |options: &str| {
+            command().try_get_matches_from(format!("m {path} {options}").split_whitespace())
+        };
+        assert!(parse(&format!("{released} {rest}")).is_ok(), "{path} {released}");
+        assert!(!parse("--help").unwrap_err().to_string().contains(released), "{path} {released}");
+    }
+    for (option, ends_agent) in [("--with-agent", true), ("--agent", true), ("--agent=h:1", false)]
+    {
+        let parsed = Arguments::try_parse_from(["m", "stop", option]).unwrap().command;
+        assert!(
+            matches!(parsed, Command::Stop(stop) if stop.ends_agent() == ends_agent),
+            "{option}"
+        );
+    }
+}
+
+#[test]
+fn a_command_that_users_expect_leads_to_the_right_one() {
+    for (typed, wrong, right) in
+        [("upgrade", "migrate", "'apply'"), ("backup restore", "create", "'etcd-manager restore'")]
+    {
+        let error = command().try_get_matches_from(format!("m {typed}").split(' ')).unwrap_err();
+        let text = suggestions::correct(error).to_string();
+        assert!(text.contains(right) && !text.contains(wrong), "{text}");
+    }
+}

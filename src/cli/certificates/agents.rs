@@ -178,10 +178,10 @@ impl Agents {
                 Ok(answer) if serials.iter().all(|it| answer.revoked.contains(it)) => {
                     is_committed = true;
                 }
-                Ok(_) => ui.error(&format!(
-                    "warning: {host} has not updated its revocation list; see `etcd-manager status`"
+                Ok(_) => ui.warning(&format!(
+                    "{host} has not updated its revocation list; see `etcd-manager status`"
                 )),
-                Err(failure) => ui.error(&format!("warning: {}", failure.text)),
+                Err(failure) => ui.warning(&failure.text),
             }
         }
         if !is_committed {

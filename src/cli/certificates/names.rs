@@ -69,9 +69,9 @@ fn warn_of_unchanged(before: &ClusterSpec, spec: &ClusterSpec, has_ca: bool, ui:
         } else {
             "this machine lacks the CA\nRun `etcd-manager apply --offline-key FILE`"
         };
-        ui.error(&format!("warning: cannot add {names} to the hosts' certificates: {cause}"));
+        ui.warning(&format!("cannot add {names} to the hosts' certificates: {cause}"));
     }
     if let Some(names) = list(before, spec) {
-        ui.error(&format!("note: this command cannot remove {names} from the hosts' certificates (docs/access/certificates.md#add-a-name)"));
+        ui.note(&format!("this command cannot remove {names} from the hosts' certificates (docs/access/certificates.md#add-a-name)"));
     }
 }

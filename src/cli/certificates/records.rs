@@ -48,15 +48,15 @@ pub(crate) async fn exchange_if_reachable(
         None => Err(ExchangeError::NoAnswer),
     };
     if let Err(error) = &exchanged {
-        ui.error(&format!(
-            "note: cannot exchange certificate records with the cluster: {error}. The next \
+        ui.note(&format!(
+            "cannot exchange certificate records with the cluster: {error}. The next \
              `apply` on this machine registers new certificates"
         ));
     }
     if ledger != before
         && let Err(error) = store.save_ledger(&ledger)
     {
-        ui.error(&format!("warning: cannot save the cluster's certificate records: {error}"));
+        ui.warning(&format!("cannot save the cluster's certificate records: {error}"));
     }
     if let (Ok(()), Some(agent), Some(spec)) = (exchanged, &mut agent, &found.spec) {
         Box::pin(issuers::refresh(agent, store, spec, ui)).await;
@@ -84,7 +84,7 @@ pub(crate) async fn update_stored_ca(found: &PkiLocation, environment: &Environm
 /// Warns unless the stored CA reaches the backups in time.
 pub(crate) async fn await_kit(agent: &mut AgentClient<Channel>, ui: &mut Ui) {
     if let Err(Failure { text, .. }) = send::await_kit(agent, KIT_MAX).await {
-        ui.error(&format!("warning: a rebuild from the backups may lack this change: {text}"));
+        ui.warning(&format!("a rebuild from the backups may lack this change: {text}"));
     }
 }
 
@@ -154,8 +154,8 @@ pub(crate) fn print_missing(
         ui.line(&format!("missing  {holder} has no certificate from the new CA: `{command}`"));
     }
     if let Some(gap) = gap {
-        ui.error(&format!(
-            "warning: unrecorded certificates may exist, because {gap}. Their holders lose access \
+        ui.warning(&format!(
+            "unrecorded certificates may exist, because {gap}. Their holders lose access \
              unless you give them new ones with `etcd-manager pki issue`"
         ));
     }

@@ -64,16 +64,14 @@ pub(crate) async fn revoke(
         store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
     }
     if let Some(caveat) = caveat {
-        ui.error(&format!("warning: {caveat}"));
+        ui.warning(&caveat);
     } else if !ledger.is_complete() {
-        ui.error(&format!(
-            "note: this covers the certificates of {name} that the cluster has recorded"
-        ));
+        ui.note(&format!("this covers the certificates of {name} that the cluster has recorded"));
     }
     let has_stock = agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree);
     if advises_restart && has_stock && agents.spec.pki.is_some() {
-        ui.error(
-            "note: stock etcd rejects the revoked certificates on new connections, but \
+        ui.note(
+            "stock etcd rejects the revoked certificates on new connections, but \
              keeps open ones. To close them, run `etcd-manager restart --all`",
         );
     }

@@ -122,7 +122,7 @@ pub(crate) async fn run(
         let draft = Draft::of(arguments, &members, environment)?;
         let announcement = draft.announcement(arguments, &members, environment)?;
         if let Some(warning) = agent::v2_warning(&draft.loaded.spec, None) {
-            ui.error(&format!("warning: {warning}"));
+            ui.warning(&warning);
         }
         if arguments.dry_run {
             ui.error(&announcement);
@@ -154,8 +154,8 @@ async fn check_rights(agent: &mut AgentClient<Channel>, ui: &mut Ui) {
     if let Err(status) = agent.users(UsersRequest {}).await
         && status.code() != Code::Unimplemented
     {
-        ui.error(&format!(
-            "warning: the manager may be unable to back up the cluster or change its members: {}\nRun `etcd-manager status` for the next step",
+        ui.warning(&format!(
+            "the manager may be unable to back up the cluster or change its members: {}\nRun `etcd-manager status` for the next step",
             status.message()
         ));
     }
@@ -324,7 +324,7 @@ async fn renew(
         let report = connect::status(agent).await?;
         let is_left = |member: &&MemberReport| member.adopted && !renewed.contains(&member.name);
         let left = report.members.iter().filter(is_left);
-        let next = left.min_by_key(|member| member.role.as_deref() == Some("leader"));
+        let next = left.min_by_key(|member| member.is_leader());
         let Some(node) = next.map(|member| member.name.clone()) else { return Ok(Outcome::Done) };
         let request =
             RestartRequest { node: node.clone(), timeout_ms: base::millis(arguments.timeout) };

@@ -89,7 +89,7 @@ async fn await_nodes(state_dir: &Path) {
         {
             let members = report.members.iter();
             let mut own = members.filter(|it| host.is_empty() || it.host.as_ref() == Some(&host));
-            if !report.members.is_empty() && own.all(|member| member.health == "healthy") {
+            if !report.members.is_empty() && own.all(host::MemberReport::is_healthy) {
                 return;
             }
         }

@@ -133,7 +133,7 @@ async fn found(location: &ArchiveLocationArgs, ui: &mut Ui) -> Result<Found, Fai
         return by_agents(loaded, further, location, ui).await;
     }
     if !host::remote_hosts(&loaded.spec).is_empty() {
-        ui.error("note: only this machine is searched; pass --all-hosts for the other hosts");
+        ui.note("only this machine is searched; pass --all-hosts for the other hosts");
     }
     let archives = on_this_machine(&loaded.spec, further)?;
     Ok(Found { archives, agent: None, unreachable: Vec::new() })

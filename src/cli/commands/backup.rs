@@ -305,13 +305,13 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
     })?;
     pki::gitignore::add_in_repository(&export.out);
     for fault in fault_lines(&backups.catalog) {
-        ui.error(&format!("warning: used other files because of {fault}"));
+        ui.warning(&format!("used other files because of {fault}"));
     }
     point.note.iter().for_each(|note| ui.error(note));
     let (id, revision) = (point.manifest.id, point.state.revision);
     report_unknown_ttls(&*environment.disk, &export.out, ui);
     if let Some(content) = point.manifest.facts.v2 {
-        ui.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
+        ui.warning(&format!("the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
     }
     let out = export.out.display();
     if point.manifest.unmanaged.is_some() {

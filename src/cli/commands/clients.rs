@@ -66,7 +66,7 @@ pub(crate) async fn run(arguments: &Clients, ui: &mut Ui) -> Result<Outcome, Fai
         let table = ClientTable::new(&list, if arguments.all { usize::MAX } else { ROWS_MAX });
         ui.print(&base::table(&table.rows));
         for note in &table.notes {
-            ui.error(&format!("note: {note}"));
+            ui.note(note);
         }
         if list.nodes.iter().any(|it| matches!(it.coverage, Coverage::Connections)) {
             ui.error(OTHER_SOURCES);

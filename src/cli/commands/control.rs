@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use agent::GroupVerdict;
 use clap::{Args, Subcommand};
 use ops::{
     connect,
@@ -38,7 +39,7 @@ pub(crate) enum ControlCommand {
     ///
     /// The agents need a majority to make decisions. If most have lost their state directories or
     /// hosts, the agent with the newest records starts a new group and the other reachable agents
-    /// join it. Nodes keep running. Without --confirm-lost, reinstalled hosts are enrolled first.
+    /// join it. Nodes keep running. Without --lost, reinstalled hosts are enrolled first.
     ///
     /// If `status` reports a split control group, this command makes the local group join the newer
     /// one.
@@ -56,7 +57,7 @@ pub(crate) struct Recover {
     pub(crate) dry_run: bool,
     /// Confirm that this host is permanently off and will be wiped before it boots again.
     /// Repeatable. Refused if the host answers
-    #[arg(long, value_name = "HOST", num_args = 1.., conflicts_with = "ssh")]
+    #[arg(long = "lost", alias = "confirm-lost", value_name = "HOST", num_args = 1.., conflicts_with = "ssh")]
     pub(crate) confirm_lost: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long, conflicts_with = "dry_run")]
@@ -101,14 +102,14 @@ async fn recover(
         Output::Json => ui.line(&found.json),
         Output::Text => ui.line(found.text.trim_end()),
     }
-    if found.verdict == "majority" {
+    if GroupVerdict::Majority.is(&found.verdict) {
         return Ok(Outcome::Done);
     }
     if !found.refused.is_empty() {
         return Err(Failure::new(REFUSED, found.refused.clone()));
     }
-    let joins = found.verdict == "join";
-    if found.verdict != "successor" && !joins {
+    let joins = GroupVerdict::Join.is(&found.verdict);
+    if !GroupVerdict::Successor.is(&found.verdict) && !joins {
         return Err(Failure::new(
             REFUSED,
             "the control group cannot be recovered now; nothing was changed",
@@ -163,7 +164,7 @@ async fn enrol_reinstalled(
         && let Err(failure) = Box::pin(enrol::complete(spec, agent_options, environment, ui)).await
     {
         // The agents decide whether the recovery needs that host.
-        ui.error(&format!("warning: {}", failure.text));
+        ui.warning(&failure.text);
     } else if has_waiting || prepared.has_work() {
         ui.error("the hosts are set up, and stay so even if the recovery does not proceed");
     }

@@ -81,8 +81,8 @@ pub(crate) async fn run(
         ui.error(&note);
     }
     if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
-        ui.error(
-            "warning: `ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcd-node/etcdctl.md)",
+        ui.warning(
+            "`ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcd-node/etcdctl.md)",
         );
     }
     let program = installed_etcdctl(&environment.manager).unwrap_or_else(|| "etcdctl".into());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use agent::StatusReport;
 use clap::Args;
 use ops::{
-    connect,
+    connect, dry_run,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter},
@@ -21,6 +21,9 @@ use crate::{
 pub(crate) struct Destroy {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
+    /// Show which cluster would be destroyed, and change nothing
+    #[arg(long, conflicts_with_all = ["confirm", "output"])]
+    pub(crate) dry_run: bool,
     /// Confirm with the cluster's name instead of at a prompt
     #[arg(long, value_name = "NAME")]
     pub(crate) confirm: Option<String>,
@@ -46,7 +49,7 @@ pub(crate) async fn run(
     // or that of the current context.
     let is_implied = current.revision.is_some() || current.is_from_context;
     let is_named = arguments.confirm.is_some() || agent_options.tls.context().is_some();
-    if is_implied && !is_named && (ui.assumes_yes() || !ui.can_ask()) {
+    if is_implied && !is_named && !arguments.dry_run && (ui.assumes_yes() || !ui.can_ask()) {
         let text = format!(
             "nothing was changed: there is no spec file here; to destroy cluster {0:?}, pass \
              `--confirm {0}`",
@@ -56,6 +59,8 @@ pub(crate) async fn run(
     }
     let mut agent = match current.agent {
         Some(agent) => agent,
+        // A dry run must not start an agent, because that would start nodes.
+        None if arguments.dry_run => connect::require_agent(&spec, agent_options).await?,
         None => connect::find_or_start_agent(&spec, agent_options, environment).await?,
     };
     let report = connect::status(&mut agent).await?;
@@ -63,7 +68,13 @@ pub(crate) async fn run(
         ui.line("there is no cluster to destroy");
         return Ok(Outcome::Done);
     };
-    announce(&report, lineage, ui);
+    if arguments.dry_run {
+        ui.line(&announcement(&report, lineage, "would"));
+        dry_run::check(&report, report.obstacle_to_destroy())?;
+        ui.line("Nothing was changed. The agents also check the data directories before they stop a node.");
+        return Ok(Outcome::Done);
+    }
+    ui.error(&announcement(&report, lineage, "will"));
     ui.confirm_name(&spec.name, arguments.confirm.as_ref(), "destroy it")?;
     let request =
         DestroyRequest { cluster: spec.name, timeout_ms: base::millis(arguments.timeout) };
@@ -71,15 +82,15 @@ pub(crate) async fn run(
     ui.follow(lines, arguments.output).await
 }
 
-fn announce(report: &StatusReport, lineage: &str, ui: &mut Ui) {
+fn announcement(report: &StatusReport, lineage: &str, verb: &str) -> String {
     let nodes: Vec<&str> = report.members.iter().map(|member| member.name.as_str()).collect();
-    let healthy = report.members.iter().filter(|member| member.health == "healthy").count();
-    ui.error(&format!(
+    let healthy = report.members.iter().filter(|member| member.is_healthy()).count();
+    format!(
         "cluster {} (UUID {lineage}), {healthy} of {} members healthy: {}\n\
-         All members will be \
+         All members {verb} be \
          stopped permanently and their data directories archived. Nothing is deleted.",
         report.cluster,
         nodes.len(),
         nodes.join(", ")
-    ));
+    )
 }

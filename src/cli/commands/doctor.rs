@@ -1,11 +1,17 @@
 //! `doctor`: checks every host and prints the findings.
 
+use std::path::PathBuf;
+
 use agent::doctor::CheckStatus;
 use base::layout::{Page, WIDTH};
 use clap::{ArgGroup, Args};
 use ops::{
     certificates::register_and_update,
-    doctor::{diagnose, survey::Survey, text},
+    doctor::{
+        diagnose,
+        survey::{Scope, Survey},
+        text,
+    },
     environment::Environment,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
@@ -25,6 +31,9 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("on_host").args(["local", "config"]).multiple(true).conflicts_with(ENDPOINTS)))]
 pub(crate) struct Doctor {
+    /// Spec file [default: cluster.toml]
+    #[arg(value_name = "FILE", conflicts_with_all = ["file", ENDPOINTS])]
+    argument: Option<PathBuf>,
     #[command(flatten)]
     scope: Parsed<ScopeArgs>,
     /// Output format; docs/operations/doctor.md describes the JSON
@@ -46,9 +55,11 @@ pub(crate) async fn run(
         let (urls, now) = (&arguments.metrics.metrics_urls, environment.clock.wall());
         Box::pin(ops::unmanaged::health::diagnose(options, urls, now)).await?
     } else {
-        let mut survey = Box::pin(Survey::start(&arguments.scope, environment)).await?;
+        let mut scope = Scope::clone(&arguments.scope);
+        scope.spec_file = arguments.argument.clone().unwrap_or(scope.spec_file);
+        let mut survey = Box::pin(Survey::start(&scope, environment)).await?;
         if let (Ok((agent, _)), Ok(report)) = (&mut survey.entry, &mut survey.status) {
-            register_and_update(agent, report, &arguments.scope.spec_file, environment, ui).await;
+            register_and_update(agent, report, &scope.spec_file, environment, ui).await;
         }
         Box::pin(diagnose(&survey)).await
     };

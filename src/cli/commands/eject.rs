@@ -87,8 +87,8 @@ pub(crate) async fn run(
         } else {
             "Get `pki/ca` from the machine that has it"
         };
-        ui.error(&format!(
-            "warning: the CA's key was not found on this machine, and you need it to renew the members' certificates. {advice}"
+        ui.warning(&format!(
+            "the CA's key was not found on this machine, and you need it to renew the members' certificates. {advice}"
         ));
     }
     if let Some(ejection) = ejection {

@@ -61,8 +61,8 @@ pub(crate) async fn run(
         && applied != client_urls(&spec).join(",")
     {
         let file = spec.source.display();
-        ui.error(&format!(
-            "warning: these addresses come from {file}, but the applied spec has {applied}. If your file is outdated, run `etcd-manager spec --write {file}`"
+        ui.warning(&format!(
+            "these addresses come from {file}, but the applied spec has {applied}. If your file is outdated, run `etcd-manager spec --write {file}`"
         ));
     }
     let mut variables = etcdctl_variables(&spec, is_readable);

@@ -3,7 +3,7 @@
 
 mod audit;
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use control::Event;
@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use wire::agentpb::{EventsRequest, agent_client::AgentClient};
 
 use crate::{
-    options::{AgentArgs, SpecArgument, output_format, parsed::Parsed},
+    options::{AgentArgs, output_format, parsed::Parsed},
     ui::{Ui, text::event_line},
 };
 
@@ -28,11 +28,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct Events {
-    #[command(flatten)]
-    pub(crate) spec: SpecArgument,
-    /// Keep printing new events
+    /// Spec file [default: cluster.toml]
+    #[arg(value_name = "FILE")]
+    argument: Option<PathBuf>,
+    /// Spec file, as an option
+    #[arg(long = "file", value_name = "FILE", conflicts_with = "argument")]
+    option: Option<PathBuf>,
+    /// Keep printing new events. As for `logs`, -f is short for this
     #[arg(long)]
-    pub(crate) follow: bool,
+    follow: bool,
+    // Released builds take `-f FILE` for `--file`, so only a bare `-f` follows.
+    #[arg(short = 'f', value_name = "FILE", num_args = 0..=1, hide = true)]
+    file: Option<Option<PathBuf>>,
     /// Print the audit log of all hosts instead: who changed the cluster or exported its data. See
     /// docs/access/audit.md
     #[arg(long, conflicts_with = "follow")]
@@ -45,6 +52,17 @@ pub(crate) struct Events {
     pub(crate) output: Output,
     #[command(flatten)]
     pub(crate) agent_options: Parsed<AgentArgs>,
+}
+
+impl Events {
+    fn file(&self) -> PathBuf {
+        let given = self.argument.clone().or_else(|| self.option.clone());
+        given.or_else(|| self.file.clone().flatten()).unwrap_or_else(|| connect::DEFAULT.into())
+    }
+
+    fn follows(&self) -> bool {
+        self.follow || self.file == Some(None)
+    }
 }
 
 /// The value of `--since`.
@@ -76,14 +94,14 @@ pub(crate) async fn run(
         Since::Moment(at) => base::unix_ms(at),
     });
     let is_selected = |event: &Event| event.at_ms >= from_ms;
-    let file = arguments.spec.file();
+    let file = arguments.file();
     let mut agent = match connect::agent_for(&file, &arguments.agent_options).await {
         Ok(agent) => agent,
         Err(unreachable) => {
             let is_alone = |spec: &ClusterSpec| remote_hosts(spec).is_empty();
             let spec = spec::load_despite_errors(&file).ok().filter(is_alone);
             let spec =
-                spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follow);
+                spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follows());
             let Some(spec) = spec else { return Err(unreachable) };
             if arguments.audit {
                 let logs = [audit::read(&spec.agent.state_dir)];
@@ -107,7 +125,7 @@ pub(crate) async fn run(
                 return Ok(Outcome::Done);
             }
         }
-        if !arguments.follow {
+        if !arguments.follows() {
             return Ok(Outcome::Done);
         }
         tokio::select! {

@@ -94,7 +94,7 @@ pub(crate) struct Init {
     #[arg(conflicts_with = "auth")]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key
-    #[arg(long, visible_alias = "offline-key", value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
+    #[arg(long = "offline-key", alias = "key-file", value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
     key_file: Option<PathBuf>,
     /// File with the object store's credentials, region and endpoint
     #[arg(long, value_name = "FILE", requires = "backups")]

@@ -89,7 +89,7 @@ pub(crate) async fn run(
         Box::pin(people::check_known(&job)).await?;
     }
     let result = Box::pin(advance(&mut job, &mut record)).await;
-    result.map_err(|Failure { code, text }| {
+    result.map_err(|Failure { code, text, .. }| {
         Failure::new(code, format!("{text}\n\n{}", stops::resume(&job, &record, code == HELD)))
     })?;
     job.ui.line(&stops::summary(&record));

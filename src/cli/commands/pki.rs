@@ -172,15 +172,15 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let result = match &pki.command {
-        PkiCommand::Init(init) => begin(init, environment, ui),
-        PkiCommand::Issue(issue) => Box::pin(issued(issue, environment, ui)).await,
+        PkiCommand::Init(init) => create_ca(init, environment, ui),
+        PkiCommand::Issue(issue) => Box::pin(issue_certificate(issue, environment, ui)).await,
         PkiCommand::Rotate(rotate) => match rotate.step {
-            Some(step) => Box::pin(rotated(step, rotate, environment, ui)).await,
+            Some(step) => Box::pin(rotate_offline(step, rotate, environment, ui)).await,
             None => Box::pin(rotate_online(rotate, environment, ui)).await,
         },
         PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, ui)).await,
         PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, ui)).await,
-        PkiCommand::Show(show) => Box::pin(shown(show, environment, ui)).await,
+        PkiCommand::Show(show) => Box::pin(show_certificates(show, environment, ui)).await,
     };
     let changed = match &pki.command {
         // An online rotation stores each of its phases.
@@ -196,7 +196,7 @@ pub(crate) async fn run(
     result
 }
 
-fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
     let found = init.location.find_for_new()?;
     let store = Store::open(environment.disk.clone(), &found.dir, &*environment.clock)?;
     if let Some(dir) = store.holder_dirs()?.first().filter(|_| !store.authority_file().exists()) {
@@ -233,7 +233,11 @@ fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
     Ok(Outcome::Done)
 }
 
-async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+async fn issue_certificate(
+    issue: &Issue,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let found = issue.location.find()?;
     let store = found.open(environment)?;
     let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
@@ -242,7 +246,7 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
             records::exchange_if_reachable(&found, &store, Contact::Reading, ui).await;
             store.archive_revoked()?;
         }
-        let outcome = renewed(&store, issue.days.map(days), ui);
+        let outcome = renew_expiring(&store, issue.days.map(days), ui);
         records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
         return outcome;
     };
@@ -276,8 +280,8 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
                 return Err(Failure::new(REFUSED, text));
             }
             check_renewable(&store, &request)?;
-            ui.error(&format!(
-                "note: {name} is not in the spec yet, and is treated as a host. If its URLs will \
+            ui.note(&format!(
+                "{name} is not in the spec yet, and is treated as a host. If its URLs will \
                  use other names, add them with --san. For an application, pass `--for client`"
             ));
         }
@@ -349,7 +353,7 @@ async fn reissue_online(
     ui.line(&format!("renewed  the issuer and certificates on {host}"));
     let declared = names_of_host(&agents.spec, host).unwrap_or_default();
     if request.hosts.iter().any(|name| !declared.contains(name)) {
-        ui.error("note: `member move` and a rebuild lose the names from --san\nTo keep them, list them as `extra-names` under [tls] or in the [[node]]");
+        ui.note("`member move` and a rebuild lose the names from --san\nTo keep them, list them as `extra-names` under [tls] or in the [[node]]");
     }
     Ok(Outcome::Done)
 }
@@ -369,7 +373,11 @@ async fn rotate_online(
 
 /// Renews expiring certificates and prints where to copy them. After a failure, it still lists
 /// those already renewed.
-fn renewed(store: &Store, lifetime: Option<Duration>, ui: &mut Ui) -> Result<Outcome, Failure> {
+fn renew_expiring(
+    store: &Store,
+    lifetime: Option<Duration>,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let (mut done, mut failed) = (Vec::new(), None);
     for file in store.expiring()? {
         match store.renew(&file, lifetime) {
@@ -419,7 +427,7 @@ fn print(done: &[IssuedFile], ui: &mut Ui) {
     }
 }
 
-async fn rotated(
+async fn rotate_offline(
     step: Step,
     rotate: &Rotate,
     environment: &Environment,
@@ -461,7 +469,11 @@ async fn rotated(
     Ok(Outcome::Done)
 }
 
-async fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+async fn show_certificates(
+    show: &Show,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let found = show.location.find()?;
     let none = || {
         let dir = found.dir.display();

@@ -60,7 +60,7 @@ pub(crate) async fn run(
     let (new, agent_options) = (spec::load(&arguments.spec.file())?, &arguments.agent_options);
     ui.warnings(&new.warnings);
     let checked = readdress::Readdress::check(&new, &arguments.ssh, agent_options, environment, ui);
-    let change = Box::pin(checked).await.map_err(|Failure { code, text }| {
+    let change = Box::pin(checked).await.map_err(|Failure { code, text, .. }| {
         Failure::new(code, format!("{text}\nno host was changed"))
     })?;
     if let Some(old) = &change.old {

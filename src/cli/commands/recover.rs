@@ -12,7 +12,9 @@ use std::{
     time::Duration,
 };
 
+use agent::{Conclusion, VoterClass};
 use clap::{ArgGroup, Args};
+use host::problem::{AdvisedCommand, Remedy};
 use ops::{
     catalog::{discover::BackupSource, restore_point::RestorePointSelector},
     connect,
@@ -52,9 +54,8 @@ pub(crate) struct Recover {
     /// record. Exits with status 5 if recovery is not possible now.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Confirm that this host is permanently off and that its node will never run on its old data
-    /// again. Repeatable. Refused if the host answers
-    #[arg(long, value_name = "HOST", num_args = 1..)]
+    // Like `--lost` with hosts, but it leaves the control group alone and prints the whole evidence.
+    #[arg(long, value_name = "HOST", num_args = 1.., hide = true)]
     pub(crate) confirm_lost: Vec<String>,
     /// Confirm that no reachable host was reverted to an earlier state, such as a VM snapshot, and
     /// that members were changed only through etcd-manager. Pass it only if the command asks for it
@@ -144,7 +145,7 @@ impl Job<'_> {
         let probes = connect::answering(spec, hosts, &arguments.agent_options);
         let (evidence, answers) = tokio::join!(self.evidence(&mut agent), probes);
         let mut evidence = evidence?;
-        if evidence.verdict != "serves" && evidence.refused.is_empty() {
+        if !Conclusion::Serves.is(&evidence.verdict) && evidence.refused.is_empty() {
             evidence.refused = answers.unwrap_or_default();
         }
         if evidence.in_progress != 0 && !arguments.dry_run {
@@ -162,10 +163,6 @@ impl Job<'_> {
         match arguments.output {
             Output::Json if is_last => ui.line(&evidence.json),
             Output::Json => {}
-            // `--confirm-lost` needs a quorum of agents.
-            Output::Text if !evidence.has_majority => {
-                ui.line(&verdict::with_lost(evidence.text.trim_end()));
-            }
             Output::Text => ui.line(evidence.text.trim_end()),
         }
         if is_last {
@@ -277,9 +274,9 @@ impl Job<'_> {
             && (evidence.in_progress == 0 || arguments.dry_run);
         is_requested
             && is_possible
-            && evidence.verdict != "adopt"
+            && !Conclusion::Adopt.is(&evidence.verdict)
             && !plan.voters.is_empty()
-            && plan.voters.iter().all(|voter| voter.class == "LOST")
+            && plan.voters.iter().all(|voter| VoterClass::Lost.is(&voter.class))
     }
 
     /// Restores the latest restorable state, starting from the last verified backup.
@@ -351,16 +348,17 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if !evidence.refused.is_empty() {
         return Err(Failure::new(REFUSED, evidence.refused.clone()));
     }
-    if evidence.verdict == "serves" {
+    if Conclusion::Serves.is(&evidence.verdict) {
         return Ok(());
     }
     if !evidence.has_majority {
-        let text = "nothing was changed: the agents have no quorum. Start the agent on each host.\n\
-            If most agents have lost their state directories, run `etcd-manager control recover`.\n\
-            If hosts are permanently lost, run:\n  etcd-manager recover --lost NODE,NODE";
-        return Err(Failure::new(NO_QUORUM, text));
+        let text = "nothing was changed: the agents have no quorum. Start the agent on each host.";
+        let advice = "if most agents have lost their state directories, run `etcd-manager control recover`.\n\
+            If hosts are permanently lost, run";
+        let command = AdvisedCommand::Recover { lost: vec!["NODE".to_owned(); 2] };
+        return Err(Failure::new(NO_QUORUM, text).with_remedy(Remedy::run(advice, command)));
     }
-    if matches!(evidence.verdict.as_str(), "choose" | "adopt") {
+    if [Conclusion::Choose, Conclusion::Adopt].iter().any(|it| it.is(&evidence.verdict)) {
         return Ok(());
     }
     let actions = Plan::parse(&evidence.json)?.unblocked_by;
@@ -373,10 +371,9 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
                     plan shows, and run this command again";
         return Err(Failure::new(REFUSED, text));
     }
-    let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
-                permanently off, pass `--confirm-lost HOST`. If no member has usable data, run \
-                `etcd-manager restore`";
-    Err(Failure::new(REFUSED, text))
+    let advice = "if an unreachable host is permanently off, add `--lost HOST`. If no member has usable data, run `etcd-manager restore`";
+    Err(Failure::new(REFUSED, "nothing was changed: recovery is not possible now.")
+        .with_remedy(Remedy::manual(advice)))
 }
 
 /// Checks that the options, or a confirmation at the terminal that the caller has yet to ask for,

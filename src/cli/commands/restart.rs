@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use host::MemberReport;
+use host::{MemberHealth, MemberReport, MemberState};
 use ops::{
     connect,
     environment::Environment,
@@ -56,7 +56,7 @@ async fn restart_all(
         let text = "there are no nodes to restart; run `etcd-manager apply` to create the cluster";
         return Err(Failure::new(REFUSED, text));
     }
-    let stopped = members.iter().filter(|member| member.state == "stopped");
+    let stopped = members.iter().filter(|member| member.state == MemberState::Stopped);
     let stopped: Vec<&str> = stopped.map(|member| member.name.as_str()).collect();
     if !stopped.is_empty() {
         let text = format!(
@@ -71,8 +71,9 @@ async fn restart_all(
         member.id.is_none()
             || lineage.as_ref().is_some_and(|it| it.members().all(|name| name != member.name))
     };
-    let (absent, present): (Vec<_>, Vec<_>) =
-        members.iter().partition(|member| is_outside(member) && member.health == "unknown");
+    let (absent, present): (Vec<_>, Vec<_>) = members
+        .iter()
+        .partition(|member| is_outside(member) && member.health == MemberHealth::Unknown);
     let mut left: BTreeSet<String> = present.iter().map(|member| member.name.clone()).collect();
     if left.is_empty() {
         return Err(Failure::failed(
@@ -103,8 +104,6 @@ async fn restart_all(
 /// Unhealthy nodes come first, because the others wait for them. The leader comes last.
 fn next(members: &[MemberReport], left: &BTreeSet<String>) -> Option<String> {
     let waiting = members.iter().filter(|member| left.contains(&member.name));
-    let first = waiting.min_by_key(|member| {
-        (member.role.as_deref() == Some("leader"), member.health == "healthy")
-    });
+    let first = waiting.min_by_key(|member| (member.is_leader(), member.is_healthy()));
     first.map(|member| member.name.clone())
 }

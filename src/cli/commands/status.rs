@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use agent::{StatusReport, StatusView};
+use agent::StatusReport;
 use clap::Args;
 use host::{
     MemberReport,
@@ -39,6 +39,7 @@ use crate::{
         parsed::Parsed,
     },
     overview::Collector,
+    ui::status_table::{StatusView, status_table},
     ui::{Ui, text::view_for},
 };
 
@@ -186,9 +187,9 @@ pub(crate) async fn run(
         ui.json(&report)?;
         return Ok(Outcome::Done);
     }
-    ui.print(&agent::status_table(&report, &view));
+    ui.print(&status_table(&report, &view));
     for text in ops::provision::digests::warnings(&report, file, &*environment.disk) {
-        ui.error(&format!("warning: {text}"));
+        ui.warning(&text);
     }
     Ok(Outcome::Done)
 }

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use wire::agentpb::{HelloRequest, ShutdownRequest, StopRequest, agent_client::AgentClient};
 
 use crate::{
-    options::{SpecOption, TlsArgs, output_format, parsed::Parsed},
+    options::{CONNECTION, SpecOption, TlsArgs, output_format, parsed::Parsed},
     requests::load,
     ui::{Ui, confirm},
 };
@@ -23,9 +23,12 @@ use crate::{
 pub(crate) struct Stop {
     /// Node names [default: all nodes]
     pub(crate) nodes: Vec<String>,
-    /// Without a value: also stop this machine's agent after the nodes. With a value: send the
-    /// request to that agent, and leave it running
-    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_parser = address)]
+    /// Also stop this machine's agent, after the nodes
+    #[arg(long, conflicts_with = "agent")]
+    with_agent: bool,
+    /// Address or socket path of the agent that receives the request [default: any agent of the cluster]
+    // Without a value, it is the released spelling of `--with-agent`.
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_parser = address, help_heading = CONNECTION)]
     pub(crate) agent: Option<Option<String>>,
     #[command(flatten)]
     tls: Parsed<TlsArgs>,
@@ -44,9 +47,8 @@ impl Stop {
         AgentOptions { agent: self.agent.clone().flatten(), tls: self.tls.clone() }
     }
 
-    /// Whether `--agent` was given without a value.
     pub(crate) fn ends_agent(&self) -> bool {
-        self.agent == Some(None)
+        self.with_agent || self.agent == Some(None)
     }
 }
 
@@ -55,7 +57,8 @@ fn address(text: &str) -> Result<String, String> {
     if text.contains(':') || text.starts_with('/') {
         return Ok(text.to_owned());
     }
-    Err("expected HOST:PORT or a socket path; put node names before `--agent`".to_owned())
+    Err("expected HOST:PORT or a socket path; to stop the agent too, pass `--with-agent`"
+        .to_owned())
 }
 
 /// Stops nodes. Succeeds without an agent if nothing is running.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use agent::{
-    StatusReport, StatusView,
+    StatusReport,
     doctor::{CollectedFile, FileKind},
 };
 use base::layout::{Page, WIDTH};
@@ -32,6 +32,7 @@ use self::redact::Redactor;
 use crate::{
     options::{ScopeArgs, output_format, parsed::Parsed},
     ui::Ui,
+    ui::status_table::{StatusView, status_table},
 };
 
 const EVENTS_MAX: Duration = Duration::from_secs(20);
@@ -114,7 +115,7 @@ async fn gather(survey: &Survey<'_>) -> Contents {
     let report = status
         .and_then(|it| serde_json::from_value::<StatusReport>(it).map_err(|it| it.to_string()));
     let view = StatusView { is_wide: true, ..StatusView::default() };
-    add("status.txt", report.map(|report| agent::status_table(&report, &view)));
+    add("status.txt", report.map(|report| status_table(&report, &view)));
     let mut diagnosis = doctor::diagnose(survey).await;
     diagnosis.rewrite(|text| redactor.text(text));
     add("doctor.json", serde_json::to_string_pretty(&diagnosis).map_err(|it| it.to_string()));

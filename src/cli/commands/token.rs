@@ -57,8 +57,8 @@ pub(crate) async fn run(
         shown(&ledger.token_file(host))
     ));
     if !is_member {
-        ui.error(&format!(
-            "note: {host} is not in the spec yet; after `join`, run `etcd-manager member add NAME \
+        ui.note(&format!(
+            "{host} is not in the spec yet; after `join`, run `etcd-manager member add NAME \
              --host {host}`, or `member move` to replace a host"
         ));
     }

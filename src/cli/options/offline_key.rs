@@ -6,11 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgMatches, Command, parser::ValueSource, value_parser};
 use ops::{
     ca_archive::{send, unlock::unlock},
-    connect::{
-        self, context,
-        options::{AgentOptions, TlsOptions},
-        saved_key,
-    },
+    connect::{self, context, options::TlsOptions, saved_key},
     environment::Environment,
     host_files::is_copy,
     outcome::{Failure, USAGE},
@@ -24,10 +20,12 @@ use pki::store::AUTHORITY;
 use spec::ClusterSpec;
 use tls::authority::KEY_FILE;
 
+use super::selection::selected;
+
 const ID: &str = "offline-key";
 const VARIABLE: &str = "ETCD_MANAGER_OFFLINE_KEY";
-/// The commands that may sign a certificate or set up a host. Those that read backups have the option
-/// as a name of `--key-file`.
+/// The commands that may sign a certificate or set up a host. Those that read backups define the
+/// option themselves.
 #[rustfmt::skip]
 const COMMANDS: [&str; 11] = [
     "apply", "backup setup", "control", "edit", "eject", "member", "offboard", "pki", "readdress",
@@ -111,16 +109,12 @@ pub(crate) async fn environment(
     if !uses_ca && !is_restore && parent != "backup" && (parent, name) != ("", "init") {
         return Ok(plain.clone());
     }
-    let named = ["file", "option", "argument", "spec"].into_iter().find_map(|id| path(matches, id));
-    let file = named.unwrap_or_else(|| connect::DEFAULT.into());
-    let text = |id: &str| matches.try_get_one::<String>(id).ok().flatten().cloned();
-    let [cert, key, cacert, dir] = ["cert", "key", "cacert", "dir"].map(|id| path(matches, id));
-    let tls = TlsOptions { context: text("context"), cert, key, cacert };
+    let ((file, options), dir) = (selected(matches), path(matches, "dir"));
     let given =
         path(matches, ID).filter(|_| matches.value_source(ID) == Some(ValueSource::CommandLine));
     let given = given.or_else(|| path(matches, "key_file"));
     let is_given = given.is_some();
-    let offline_key = given.or_else(|| implied(&file, &tls));
+    let offline_key = given.or_else(|| implied(&file, &options.tls));
     let locked = Environment { offline_key, ..plain.clone() };
     let Some(key_file) = locked.offline_key.as_ref().filter(|_| uses_ca || is_restore) else {
         return Ok(locked);
@@ -141,12 +135,10 @@ pub(crate) async fn environment(
     {
         return Ok(locked);
     }
-    let options = AgentOptions { agent: text("agent"), tls };
     match Box::pin(unlock(&spec, dir.as_deref(), key_file, &options, &locked, reporter)).await {
         // An implied key also reaches commands that turn out to need no CA.
         Err(Failure { text, .. }) if !is_given && !is_restore => {
-            reporter
-                .error(&format!("warning: cannot use the offline key {}: {text}", shown(key_file)));
+            reporter.warning(&format!("cannot use the offline key {}: {text}", shown(key_file)));
             Ok(locked)
         }
         result => result,

@@ -1,10 +1,13 @@
 //! Checks that the spec file and the context on a command line select the same cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Command, parser::ValueSource};
 use ops::{
-    connect::{self, DEFAULT, context_of, is_missing, options::TlsOptions},
+    connect::{
+        self, DEFAULT, context_of, is_missing,
+        options::{AgentOptions, TlsOptions},
+    },
     outcome::Failure,
 };
 
@@ -53,4 +56,17 @@ pub(crate) fn check_selection(program: &Command, matches: &ArgMatches) -> Result
         context_of(&spec, &tls)?;
     }
     Ok(())
+}
+
+/// The spec file and the connection options of the innermost command, as far as it has them.
+pub(crate) fn selected(mut matches: &ArgMatches) -> (PathBuf, AgentOptions) {
+    while let Some((_, inner)) = matches.subcommand() {
+        matches = inner;
+    }
+    let path = |id: &str| matches.try_get_one::<PathBuf>(id).ok().flatten().cloned();
+    let text = |id: &str| matches.try_get_one::<String>(id).ok().flatten().cloned();
+    let file = ["file", "option", "argument", "spec"].into_iter().find_map(path);
+    let [cert, key, cacert] = ["cert", "key", "cacert"].map(path);
+    let tls = TlsOptions { context: text("context"), cert, key, cacert };
+    (file.unwrap_or_else(|| DEFAULT.into()), AgentOptions { agent: text("agent"), tls })
 }

@@ -3,8 +3,9 @@
 
 use agent::StatusReport;
 use base::layout::Tone;
+use control::EventOutcome;
 use host::{
-    UploadReport,
+    MemberState, UploadReport,
     problem::{ProblemCode, Severity},
     reports_full_quota,
 };
@@ -107,7 +108,7 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> He
     let (quorum, members) = (report.quorum, &report.members);
     let unknown = report.unknown_voters_remark();
     let voters = format!("{} of {} voters healthy{unknown}", quorum.healthy, quorum.voters);
-    if members.iter().all(|member| member.state == "stopped") {
+    if members.iter().all(|member| member.state == MemberState::Stopped) {
         return answer(Level::Bad, "STOPPED", "no node is running");
     }
     let Ok(tolerance) = u64::try_from(quorum.tolerance) else {
@@ -139,7 +140,7 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> He
         0 => format!("{voters}, survives no failure"),
         more => format!("{voters}, survives {}", counted(more, "failure")),
     };
-    let is_degraded = members.iter().any(|member| member.health != "healthy")
+    let is_degraded = members.iter().any(|member| !member.is_healthy())
         || quorum.healthy < quorum.voters
         || report.problems().iter().any(host::problem::Problem::is_failure);
     if is_degraded {
@@ -186,9 +187,11 @@ pub(super) fn activity(
     if report.converged {
         return answer(Level::Good, "IDLE", format!("matches spec revision {revision}"));
     }
-    match report.last.as_ref().map(|last| (last.outcome.as_str(), last)) {
-        Some(("deferred" | "postponed", last)) => answer(Level::Warning, "WAITING", &*last.reason),
-        Some(("failed" | "refused" | "held", last)) => {
+    match report.last.as_ref().map(|last| (&last.outcome, last)) {
+        Some((EventOutcome::Deferred | EventOutcome::Postponed, last)) => {
+            answer(Level::Warning, "WAITING", &*last.reason)
+        }
+        Some((EventOutcome::Failed | EventOutcome::Refused | EventOutcome::Held, last)) => {
             let text = format!("the last request did not finish: {}", last.reason);
             answer(Level::Warning, "IDLE", text)
         }

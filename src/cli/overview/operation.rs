@@ -1,6 +1,8 @@
 //! Derives the operation in progress from the status, the events and the newest recovery. Pure.
 
 use agent::StatusReport;
+use control::EventKind;
+use control::EventOutcome;
 use control::{Event, recovery::Recovery};
 use serde::Serialize;
 
@@ -62,12 +64,16 @@ impl Operation {
     }
 
     fn of_request(report: &StatusReport, events: &[Event]) -> Option<Self> {
-        let open = events.rsplit(|event| event.kind == "settled").next().unwrap_or_default();
+        let open =
+            events.rsplit(|event| event.kind == EventKind::Settled).next().unwrap_or_default();
         // A new leader agent cancels the step of its predecessor.
-        let step = open.iter().rfind(|event| event.kind == "step" || event.kind == "leader");
-        let step = step.filter(|event| event.kind == "step" && event.outcome == "begun");
+        let step = open
+            .iter()
+            .rfind(|event| event.kind == EventKind::Step || event.kind == EventKind::Leader);
+        let step = step
+            .filter(|event| event.kind == EventKind::Step && event.outcome == EventOutcome::Begun);
         // The events can be newer than the status.
-        let mut requests = open.iter().rev().filter(|event| event.kind == "request");
+        let mut requests = open.iter().rev().filter(|event| event.kind == EventKind::Request);
         let announced =
             requests.find_map(|event| GOALS.into_iter().find(|it| event.what.starts_with(it)));
         let Some(goal) = report.goal.as_deref().or_else(|| step.and(announced)) else {
@@ -80,10 +86,12 @@ impl Operation {
                 planned: Vec::new(),
             });
         };
-        let is_request = |event: &&Event| event.kind == "request" && event.what.starts_with(goal);
+        let is_request =
+            |event: &&Event| event.kind == EventKind::Request && event.what.starts_with(goal);
         let request = open.iter().rfind(is_request);
         let own = open.iter().filter(|event| request.is_none_or(|it| event.number > it.number));
-        let finished = own.filter(|event| event.kind == "step" && event.outcome != "begun");
+        let finished = own
+            .filter(|event| event.kind == EventKind::Step && event.outcome != EventOutcome::Begun);
         let is_converging = goal == "converge";
         let is_pending = |it: &String| {
             is_converging && step.is_none_or(|step| !it.starts_with(&format!("{}:", step.what)))
@@ -106,7 +114,7 @@ impl Operation {
 
 impl FinishedStep {
     fn of(event: &Event) -> Self {
-        let has_failed = event.outcome == "failed";
+        let has_failed = event.outcome == EventOutcome::Failed;
         let text = if has_failed {
             format!("{}: {}", event.what, event.result)
         } else {

@@ -9,6 +9,7 @@ use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration}
 use agent::StatusReport;
 use base::Clock;
 use control::Event;
+use control::EventKind;
 use ops::outcome::Failure;
 use tokio::{
     sync::{Notify, oneshot, watch},
@@ -178,7 +179,8 @@ impl Poller {
             if after > 0 && !newer.is_empty() {
                 has_news.notify_one();
             }
-            needs_report |= after == 0 || newer.iter().any(|event| event.kind == "recovery");
+            needs_report |=
+                after == 0 || newer.iter().any(|event| event.kind == EventKind::Recovery);
             if needs_report {
                 // The call fails if there has been no recovery.
                 let report = within(ANSWER_MAX, agent.report(ReportRequest { id: 0 })).await;
@@ -244,5 +246,5 @@ fn lateness(report: &StatusReport) -> Duration {
 
 fn is_healthy(report: &StatusReport) -> bool {
     report.hosts.iter().all(|host| host.answers)
-        && report.members.iter().all(|member| member.health == "healthy")
+        && report.members.iter().all(host::MemberReport::is_healthy)
 }

@@ -1,5 +1,6 @@
 //! Tests of the answers, the operation in progress and staleness, and the fixtures of the views.
 
+use host::MemberHealth;
 use serde_json::json;
 
 use super::{failover::is_same_cluster, *};
@@ -32,9 +33,9 @@ pub(crate) fn events(rows: &[(&str, &str, &str)]) -> Vec<Event> {
     let event = |(number, (kind, what, outcome)): (u64, &(&str, &str, &str))| Event {
         number,
         at_ms: NOW_MS - 9000,
-        kind: (*kind).to_owned(),
+        kind: (*kind).into(),
         what: (*what).to_owned(),
-        outcome: (*outcome).to_owned(),
+        outcome: (*outcome).into(),
         ..Event::default()
     };
     (1..).zip(rows).map(event).collect()
@@ -69,7 +70,7 @@ fn answers_after(change: impl FnOnce(&mut StatusReport)) -> Answers {
 fn health_names_the_most_serious_condition() {
     let label = |change: fn(&mut StatusReport)| answers_after(change).health.label;
     assert_eq!(label(|_| {}), "HEALTHY");
-    assert_eq!(label(|it| it.members[0].health = "unknown".into()), "DEGRADED");
+    assert_eq!(label(|it| it.members[0].health = MemberHealth::Unknown), "DEGRADED");
     assert_eq!(label(|it| it.hosts[1].answers = false), "DEGRADED");
     assert_eq!(label(|it| it.control_quorum_lost = true), "DEGRADED");
     assert_eq!(label(|it| it.quorum.voters = 4), "DEGRADED");
@@ -149,7 +150,7 @@ fn an_unknown_member_makes_the_tolerance_uncertain() {
     let text = |health: &str| {
         let change = |it: &mut StatusReport| {
             (it.quorum.healthy, it.quorum.tolerance) = (2, 0);
-            it.members[0].health = health.to_owned();
+            it.members[0].health = health.into();
         };
         answers_after(change).health.text
     };

@@ -2,7 +2,9 @@
 
 use base::layout::duration;
 use control::Event;
-use host::MemberReport;
+use control::EventKind;
+use control::EventOutcome;
+use host::{MemberReport, MemberState};
 use jiff::Timestamp;
 
 /// The time from `from_ms` to `to_ms`, such as `5m 6s`; `0s` if it is negative.
@@ -44,27 +46,27 @@ pub(crate) fn latency(ms: f64) -> String {
 
 /// The member's health, or its process state if that explains why it is not healthy.
 pub(crate) fn condition(member: &MemberReport) -> &str {
-    let is_explained = member.health != "healthy" && member.state != "running";
-    if is_explained { &member.state } else { &member.health }
+    let is_explained = !member.is_healthy() && member.state != MemberState::Running;
+    if is_explained { member.state.as_str() } else { member.health.as_str() }
 }
 
 /// The outcome of a step or request in everyday terms. The stored words are part of the JSON output.
-pub(crate) fn outcome_label(outcome: &str) -> &str {
+pub(crate) fn outcome_label(outcome: &EventOutcome) -> &str {
     match outcome {
-        "begun" => "started",
-        "reached" => "completed",
-        other => other,
+        EventOutcome::Begun => "started",
+        EventOutcome::Reached => "completed",
+        other => other.as_str(),
     }
 }
 
 /// The event's subject, description and outcome. The usual outcome of a single occurrence, `done`,
 /// is omitted.
 pub(crate) fn event_summary(event: &Event) -> String {
-    let is_about_agent = ["agent", "leader"].contains(&event.kind.as_str());
+    let is_about_agent = matches!(event.kind, EventKind::Agent | EventKind::Leader);
     let subject = if is_about_agent { &event.host } else { &event.node };
     let subject = if subject.is_empty() { String::new() } else { format!("{subject}: ") };
-    let is_implied =
-        event.outcome == "done" && event.kind != "step" || event.what.ends_with(&event.outcome);
+    let is_implied = event.outcome == EventOutcome::Done && event.kind != EventKind::Step
+        || event.what.ends_with(event.outcome.as_str());
     let outcome =
         if is_implied { String::new() } else { format!(": {}", outcome_label(&event.outcome)) };
     format!("{subject}{}{outcome}", event.what.trim_end())
@@ -72,6 +74,8 @@ pub(crate) fn event_summary(event: &Event) -> String {
 
 #[cfg(test)]
 mod tests {
+    use host::MemberHealth;
+
     use super::*;
     use crate::overview::tests::{events, report};
 
@@ -83,9 +87,9 @@ mod tests {
     #[test]
     fn a_stopped_member_is_shown_as_stopped() {
         let mut member = report().members.remove(0);
-        member.health = "unhealthy".to_owned();
+        member.health = MemberHealth::Unhealthy;
         assert_eq!(condition(&member), "unhealthy");
-        member.state = "stopped".to_owned();
+        member.state = MemberState::Stopped;
         assert_eq!(condition(&member), "stopped");
     }
 

@@ -2,6 +2,7 @@
 //! terminal it only warns, unless the applied spec has `protect`.
 
 use agent::StatusReport;
+use host::{MemberState, RaftRole};
 use ops::{
     connect::{self, old_agent, options::AgentOptions},
     outcome::{Failure, REFUSED},
@@ -72,7 +73,7 @@ pub(crate) async fn before_apply(
     {
         let risks = PlanView::parse(&plan.json).risks;
         for risk in risks.iter().filter(|risk| risk.mark == Mark::Irreversible) {
-            ui.error(&format!("warning: this {}", risk.text));
+            ui.warning(&format!("this {}", risk.text));
         }
     }
     Ok((is_protected || is_confirmed).then_some(applied.revision))
@@ -195,8 +196,8 @@ pub(crate) async fn check_outdated(
         );
         return Err(Failure::new(REFUSED, text));
     }
-    ui.error(&format!(
-        "warning: this {danger}\nTo refuse outdated specs, set `protect = true` under [apply]"
+    ui.warning(&format!(
+        "this {danger}\nTo refuse outdated specs, set `protect = true` under [apply]"
     ));
     Ok(())
 }
@@ -230,16 +231,16 @@ pub(crate) async fn before_stop(
             && let Ok(Ok(report)) = timeout(WARNING_MAX, connect::status(agent)).await
             && let Some(danger) = outage(&report, nodes)
         {
-            ui.error(&format!("warning: this {danger}. For maintenance, use `etcd-manager drain`, which checks the quorum first"));
+            ui.warning(&format!("this {danger}. For maintenance, use `etcd-manager drain`, which checks the quorum first"));
         }
         return Ok(());
     }
     let report = connect::status(agent).await?;
     let Some(danger) = outage(&report, nodes) else { return Ok(()) };
     let mut stopping: Vec<_> = report.members.iter().filter(|it| is_in(nodes, &it.name)).collect();
-    stopping.sort_by_key(|member| member.role.as_deref() == Some("leader"));
+    stopping.sort_by_key(|member| member.is_leader());
     for (at, member) in stopping.iter().enumerate() {
-        let state = member.role.as_ref().unwrap_or(&member.state);
+        let state = member.role.as_ref().map_or_else(|| member.state.as_str(), RaftRole::as_str);
         ui.error(&format!("{:>3}. - stop {} ({state})", at + 1, member.name));
     }
     ask(&report.cluster, &[danger.to_owned()], ui)
@@ -251,18 +252,18 @@ fn is_in(nodes: &[String], name: &String) -> bool {
 
 /// Describes the outage that stopping `nodes` causes, if any.
 fn outage(report: &StatusReport, nodes: &[String]) -> Option<&'static str> {
-    let running = || report.members.iter().filter(|member| member.state != "stopped");
+    let running = || report.members.iter().filter(|member| member.state != MemberState::Stopped);
     if running().count() > 0 && running().all(|member| is_in(nodes, &member.name)) {
         return Some("stops every node; clients get no service until `etcd-manager start`");
     }
     let members = report.members.iter();
-    let voters = members.filter(|it| !it.non_voting && it.role.as_deref() != Some("learner"));
+    let voters = members.filter(|it| !it.non_voting && !it.is_learner());
     let (stopping, staying): (Vec<_>, Vec<_>) = voters.partition(|it| is_in(nodes, &it.name));
     let quorum = usize::try_from(report.quorum.voters / 2 + 1).unwrap_or(usize::MAX);
-    let healthy = staying.iter().filter(|it| it.health == "healthy").count();
+    let healthy = staying.iter().filter(|it| it.is_healthy()).count();
     // The present quorum may include a node whose agent is down, and whose health is thus unknown.
     let has_quorum = report.quorum.tolerance >= 0;
-    (has_quorum && healthy < quorum && stopping.iter().any(|it| it.health == "healthy"))
+    (has_quorum && healthy < quorum && stopping.iter().any(|it| it.is_healthy()))
         .then_some("leaves no quorum; clients get no service until `etcd-manager start`")
 }
 
@@ -286,6 +287,8 @@ pub(crate) fn require(question: &str, ui: &mut Ui) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use host::MemberHealth;
+
     use super::*;
 
     #[test]
@@ -295,9 +298,9 @@ mod tests {
         report.members.push(host::unknown_member("absent"));
         let first = [report.members[0].name.clone()];
         assert_eq!(outage(&report, &first), None);
-        report.members[1].health = "unhealthy".to_owned();
+        report.members[1].health = MemberHealth::Unhealthy;
         assert!(outage(&report, &first).is_some());
-        report.members[2].health = "unknown".to_owned();
+        report.members[2].health = MemberHealth::Unknown;
         assert!(outage(&report, &first).is_some());
         assert_eq!(outage(&report, &[report.members[1].name.clone()]), None);
         report.quorum.tolerance = -1;

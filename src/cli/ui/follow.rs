@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use ops::{
-    connect::ssh_user,
+    invocation::Invocation,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter, outcome_name},
 };
@@ -24,8 +24,6 @@ use crate::ui::{Ui, reminder::SILENCE_MAX, spinner};
 
 /// How long the line of a failed step is held back, in case the final line repeats its reason.
 const HOLD: Duration = Duration::from_secs(1);
-/// Separates a failed step from its reason.
-const FAILED: &str = ": failed: ";
 
 /// A line of `--output json`.
 #[derive(Debug, Serialize)]
@@ -45,7 +43,7 @@ pub(super) async fn print_progress(
     output: Output,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let ssh = ssh_user::option(&ui.cluster);
+    let invocation = Invocation::over_ssh(&ui.cluster);
     let secrets = std::mem::take(&mut ui.secrets);
     let mut view = View::new(output, ui);
     // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
@@ -78,7 +76,7 @@ pub(super) async fn print_progress(
             }
         };
         if let Ok(Some(progress)) = &mut next {
-            progress.text = ssh_user::fill(&secrets.progress(&progress.text), &ssh);
+            progress.text = invocation.complete_quoted(&secrets.progress(&progress.text));
             progress.elapsed_ms =
                 timeline.stamp(progress.elapsed_ms, base::millis(started.elapsed()));
             current.observe(progress, output);
@@ -103,7 +101,7 @@ pub(super) async fn print_progress(
             Ok(Some(progress))
                 if output != Output::Json
                     && progress.kind() == Kind::StepDone
-                    && progress.text.contains(FAILED) =>
+                    && host::failed_step(&progress.text).is_some() =>
             {
                 held = Some(progress);
             }
@@ -184,7 +182,7 @@ impl Timeline {
 
 /// The line of a failed step, without its reason if the final line contains it.
 fn without_repeated_reason(step: &str, last: &str) -> String {
-    match step.split_once(FAILED) {
+    match host::failed_step(step) {
         Some((description, reason)) if last.contains(reason) => format!("{description}: failed"),
         _ => step.to_owned(),
     }
@@ -219,7 +217,7 @@ impl<'a> View<'a> {
         let (Self::Live { ui, .. } | Self::Plain(ui) | Self::Json(ui)) = self;
         let is_failure = match line.kind() {
             Kind::End => line.outcome() == Verdict::Failed,
-            kind => kind == Kind::StepDone && line.text.contains(FAILED),
+            kind => kind == Kind::StepDone && host::failed_step(&line.text).is_some(),
         };
         let Some(lines) = ui.withheld.as_mut().filter(|_| is_failure) else { return false };
         lines.push(line.clone());

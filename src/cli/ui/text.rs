@@ -5,11 +5,15 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use agent::StatusView;
 use control::Event;
-use ops::connect::{self, context, options::AgentOptions, ssh_user};
+use control::EventKind;
+use control::EventOutcome;
+use ops::{
+    connect::{self, context, options::AgentOptions},
+    invocation::Invocation,
+};
 
-use crate::options::offline_key;
+use crate::{options::offline_key, ui::status_table::StatusView};
 
 pub(crate) fn event_line(event: &Event) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
@@ -23,8 +27,9 @@ pub(crate) fn event_line(event: &Event) -> String {
         if location.is_empty() { String::new() } else { format!(" {}:", location.join(" ")) };
     let mut line = format!("{at}  {:<8}{location} {}", event.kind, event.what);
     // A note about a node is recorded as done even if it reports a failure.
-    let is_note = event.kind == "node" && event.outcome == "done";
-    let is_implied = event.kind == "backup" && event.what.ends_with(&event.outcome);
+    let is_note = event.kind == EventKind::Node && event.outcome == EventOutcome::Done;
+    let is_implied =
+        event.kind == EventKind::Backup && event.what.ends_with(event.outcome.as_str());
     if !is_note && !is_implied {
         line += &format!(": {}", event.outcome);
     }
@@ -41,20 +46,17 @@ pub(crate) fn event_line(event: &Event) -> String {
 
 /// A plain view whose suggested commands select the same cluster as `file` and `agent_options`.
 pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView {
-    let ssh_user = ssh_user::known(&cluster_name(file, agent_options).unwrap_or_default());
-    let needs_offline_key = offline_key::is_needed(file, &agent_options.tls);
-    let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
-    let options = [("--agent", &agent_options.agent), ("--context", &agent_options.tls.context)];
-    let options = options.into_iter().filter_map(|(option, value)| {
-        Some(format!("{option} {}", base::shell::word(value.as_ref().filter(|it| !it.is_empty())?)))
-    });
-    StatusView {
-        file_option: file
-            .map(|file| format!("--file {}", base::shell::word(&file.to_string_lossy()))),
-        options: options.collect(),
-        ssh_user,
-        needs_offline_key,
-        ..StatusView::default()
+    StatusView { invocation: invocation_for(file, agent_options), ..StatusView::default() }
+}
+
+pub(crate) fn invocation_for(file: &Path, agent_options: &AgentOptions) -> Invocation {
+    let given = |value: &Option<String>| value.clone().filter(|it| !it.is_empty());
+    Invocation {
+        file: (file != Path::new(connect::DEFAULT)).then(|| file.to_string_lossy().into_owned()),
+        agent: given(&agent_options.agent),
+        context: given(&agent_options.tls.context),
+        needs_offline_key: offline_key::is_needed(file, &agent_options.tls),
+        ..Invocation::over_ssh(&cluster_name(file, agent_options).unwrap_or_default())
     }
 }
 

@@ -46,14 +46,14 @@ impl ProgramOption {
         };
         let name = &node.name;
         let Some(program) = program else {
-            ui.error(&format!(
-                "warning: cannot determine the version of {name}'s binary, so these are the names of etcd 3.5. Pass --etcd-version for another version"
+            ui.warning(&format!(
+                "cannot determine the version of {name}'s binary, so these are the names of etcd 3.5. Pass --etcd-version for another version"
             ));
             return None;
         };
         let following = spec.etcd_version.map_or(program, |version| program.following(version));
         for ignored in node.ignored_settings(following) {
-            ui.error(&format!("warning: {name}: {}; {}", ignored.text, ignored.remedy));
+            ui.warning(&format!("{name}: {}; {}", ignored.text, ignored.remedy));
         }
         Some(program)
     }

@@ -7,6 +7,7 @@ use spec::Goal;
 use crate::{
     backup::BackupEntry,
     entry::{Entry, Envelope, GoalOutcome, RestartOutcome},
+    event_terms::{EventKind, EventOutcome},
     recovery::RecoveryEntry,
     state::{ControlState, Rejected, lineage::describe_archive},
 };
@@ -22,8 +23,7 @@ pub struct Event {
     pub number: u64,
     /// Wall time on the proposing agent, in milliseconds since 1970.
     pub at_ms: u64,
-    /// `spec`, `request`, `settled`, `step`, `lineage`, `member`, `node`, `pause`, `drain`, `leader`, `agent`, `recovery`, `backup` or `corruption`.
-    pub kind: String,
+    pub kind: EventKind,
     /// The host of the deciding agent; empty for an embedded agent.
     pub host: String,
     /// Empty if the event concerns the whole cluster.
@@ -32,8 +32,7 @@ pub struct Event {
     pub what: String,
     /// The reason; empty if none was given.
     pub why: String,
-    /// `begun`, `done` or `failed`; of a settled request `reached`, `failed`, `refused`, `held`, `deferred` or `postponed`.
-    pub outcome: String,
+    pub outcome: EventOutcome,
     /// Details of the result; may be empty.
     pub result: String,
     /// The certificate or Unix user that requested the change; absent for other events.
@@ -63,68 +62,64 @@ impl ControlState {
 
     fn event_of(&self, envelope: &Envelope) -> Option<Event> {
         let (kind, what, outcome) = match &envelope.entry {
-            Entry::Spec { source, .. } => {
-                ("spec", format!("revision {} from {source}", self.spec_revision() + 1), "done")
-            }
-            Entry::Goal(goal) => ("request", desired(goal), "begun"),
+            Entry::Spec { source, .. } => (
+                EventKind::Spec,
+                format!("revision {} from {source}", self.spec_revision() + 1),
+                EventOutcome::Done,
+            ),
+            Entry::Goal(goal) => (EventKind::Request, desired(goal), EventOutcome::Begun),
             Entry::Settled { outcome, .. } => {
-                ("settled", desired(self.goal.as_ref()?), outcome_label(*outcome))
+                (EventKind::Settled, desired(self.goal.as_ref()?), (*outcome).into())
             }
-            Entry::Intent { step, .. } => ("step", step.clone(), "begun"),
-            Entry::Outcome { done, .. } => {
-                ("step", self.intent.clone()?, if *done { "done" } else { "failed" })
-            }
-            Entry::LineagePrepared { lineage } => {
-                ("lineage", format!("prepared a new cluster (epoch {})", lineage.epoch), "done")
-            }
-            Entry::Adopted { .. } => ("lineage", "adopted an existing cluster".to_owned(), "done"),
-            Entry::Released { .. } | Entry::Ejected { .. } => {
-                ("lineage", "released the cluster from management".to_owned(), "done")
-            }
-            Entry::RestoreAwaited => ("lineage", "waiting for a restore".to_owned(), "done"),
-            Entry::LineageStarted => ("lineage", "starting the first node".to_owned(), "done"),
-            Entry::LineageFormed => ("lineage", "formed the cluster".to_owned(), "done"),
-            Entry::Joined { member, .. } => {
-                ("member", format!("joined as learner {member}"), "done")
-            }
-            Entry::Promoted { .. } => ("member", "promoted to voter".to_owned(), "done"),
-            Entry::Left { .. } => ("member", "removed from the cluster".to_owned(), "done"),
-            Entry::Archived { .. } => ("member", "data archived".to_owned(), "done"),
-            Entry::LineageEnded => ("lineage", "destroyed the cluster".to_owned(), "done"),
+            Entry::Intent { step, .. } => (EventKind::Step, step.clone(), EventOutcome::Begun),
+            Entry::Outcome { done, .. } => (
+                EventKind::Step,
+                self.intent.clone()?,
+                if *done { EventOutcome::Done } else { EventOutcome::Failed },
+            ),
             Entry::Event { text, .. } if envelope.requester.is_some() => {
-                ("request", text.clone(), "begun")
+                (EventKind::Request, text.clone(), EventOutcome::Begun)
             }
-            Entry::Event { text, .. } => ("node", text.clone(), "done"),
-            Entry::Paused { .. } => ("pause", "paused".to_owned(), "done"),
-            Entry::Resumed => ("pause", "resumed".to_owned(), "done"),
+            Entry::Event { text, .. } => (EventKind::Node, text.clone(), EventOutcome::Done),
+            Entry::Paused { .. } => (EventKind::Pause, "paused".to_owned(), EventOutcome::Done),
+            Entry::Resumed => (EventKind::Pause, "resumed".to_owned(), EventOutcome::Done),
             Entry::UnconfirmedRestart { .. } => {
-                ("node", "trying a new configuration".to_owned(), "begun")
+                (EventKind::Node, "trying a new configuration".to_owned(), EventOutcome::Begun)
             }
             Entry::RestartConcluded { end, .. } => {
                 let (what, outcome) = restart_outcome(end);
-                ("node", what.to_owned(), outcome)
+                (EventKind::Node, what.to_owned(), outcome)
             }
-            Entry::Recovery(entry) => ("recovery", self.recovery_line(entry)?, outcome_of(entry)),
+            Entry::Recovery(entry) => {
+                (EventKind::Recovery, self.recovery_line(entry)?, outcome_of(entry))
+            }
             Entry::Backup(entry) => entry.event(),
             Entry::Drain(entry) => entry.event(),
             Entry::Trust(entry) => entry.event(),
             Entry::Divergence { entry, .. } => entry.event(),
-            Entry::LeaderElected { term, .. } => {
-                ("leader", format!("became the leader agent in term {term}"), "done")
+            Entry::LeaderElected { term, .. } => (
+                EventKind::Leader,
+                format!("became the leader agent in term {term}"),
+                EventOutcome::Done,
+            ),
+            Entry::HungRestart { .. } => {
+                (EventKind::Node, HUNG_RESTART.to_owned(), EventOutcome::Begun)
             }
-            Entry::HungRestart { .. } => ("node", HUNG_RESTART.to_owned(), "begun"),
-            Entry::AutoReplaced { .. } => ("recovery", "automatic replacement".to_owned(), "begun"),
-            Entry::GroupAbandoned { group, .. } => {
-                ("agent", format!("replaced control group {group:x} with a new group"), "done")
+            Entry::AutoReplaced { .. } => {
+                (EventKind::Recovery, "automatic replacement".to_owned(), EventOutcome::Begun)
             }
+            Entry::GroupAbandoned { group, .. } => (
+                EventKind::Agent,
+                format!("replaced control group {group:x} with a new group"),
+                EventOutcome::Done,
+            ),
             Entry::Agent { address, build, .. } => {
-                ("agent", format!("at {address}, build {build}"), "done")
+                (EventKind::Agent, format!("at {address}, build {build}"), EventOutcome::Done)
             }
-            _ => return None,
+            other => of_membership(other)?,
         };
         let (why, result) = self.circumstances(&envelope.entry);
         let (host, node) = (self.host_of(&envelope.entry), node_of(&envelope.entry));
-        let (kind, outcome) = (kind.to_owned(), outcome.to_owned());
         Some(Event { kind, host, node, what, why, outcome, result, ..Event::default() })
     }
 
@@ -168,6 +163,29 @@ impl ControlState {
     }
 }
 
+/// The event of an entry that changes the cluster generation or its members.
+fn of_membership(entry: &Entry) -> Option<(EventKind, String, EventOutcome)> {
+    let (kind, what) = match entry {
+        Entry::LineagePrepared { lineage } => {
+            (EventKind::Lineage, format!("prepared a new cluster (epoch {})", lineage.epoch))
+        }
+        Entry::Adopted { .. } => (EventKind::Lineage, "adopted an existing cluster".to_owned()),
+        Entry::Released { .. } | Entry::Ejected { .. } => {
+            (EventKind::Lineage, "released the cluster from management".to_owned())
+        }
+        Entry::RestoreAwaited => (EventKind::Lineage, "waiting for a restore".to_owned()),
+        Entry::LineageStarted => (EventKind::Lineage, "starting the first node".to_owned()),
+        Entry::LineageFormed => (EventKind::Lineage, "formed the cluster".to_owned()),
+        Entry::Joined { member, .. } => (EventKind::Member, format!("joined as learner {member}")),
+        Entry::Promoted { .. } => (EventKind::Member, "promoted to voter".to_owned()),
+        Entry::Left { .. } => (EventKind::Member, "removed from the cluster".to_owned()),
+        Entry::Archived { .. } => (EventKind::Member, "data archived".to_owned()),
+        Entry::LineageEnded => (EventKind::Lineage, "destroyed the cluster".to_owned()),
+        _ => return None,
+    };
+    Some((kind, what, EventOutcome::Done))
+}
+
 fn desired(goal: &Goal) -> String {
     let list = |nodes: &std::collections::BTreeSet<String>| {
         nodes.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
@@ -183,33 +201,39 @@ fn desired(goal: &Goal) -> String {
 }
 
 /// Returns the `what` and `outcome` fields of the event.
-const fn restart_outcome(end: &RestartOutcome) -> (&'static str, &'static str) {
+const fn restart_outcome(end: &RestartOutcome) -> (&'static str, EventOutcome) {
     match end {
-        RestartOutcome::Kept => ("new configuration confirmed", "done"),
-        RestartOutcome::Failed { .. } => ("rolling back to the previous configuration", "begun"),
-        RestartOutcome::TakenBack { .. } => ("rolled back to the previous configuration", "failed"),
-        RestartOutcome::Void => ("new configuration not tried", "done"),
+        RestartOutcome::Kept => ("new configuration confirmed", EventOutcome::Done),
+        RestartOutcome::Failed { .. } => {
+            ("rolling back to the previous configuration", EventOutcome::Begun)
+        }
+        RestartOutcome::TakenBack { .. } => {
+            ("rolled back to the previous configuration", EventOutcome::Failed)
+        }
+        RestartOutcome::Void => ("new configuration not tried", EventOutcome::Done),
     }
 }
 
-const fn outcome_of(entry: &RecoveryEntry) -> &'static str {
+const fn outcome_of(entry: &RecoveryEntry) -> EventOutcome {
     match entry {
-        RecoveryEntry::Begin { .. } => "begun",
+        RecoveryEntry::Begin { .. } => EventOutcome::Begun,
         RecoveryEntry::Abort { .. }
         | RecoveryEntry::Failed { .. }
-        | RecoveryEntry::Unreachable { .. } => "failed",
-        _ => "done",
+        | RecoveryEntry::Unreachable { .. } => EventOutcome::Failed,
+        _ => EventOutcome::Done,
     }
 }
 
-const fn outcome_label(outcome: GoalOutcome) -> &'static str {
-    match outcome {
-        GoalOutcome::Reached => "reached",
-        GoalOutcome::Failed => "failed",
-        GoalOutcome::Refused => "refused",
-        GoalOutcome::Interrupted => "held",
-        GoalOutcome::Deferred => "deferred",
-        GoalOutcome::Postponed => "postponed",
+impl From<GoalOutcome> for EventOutcome {
+    fn from(outcome: GoalOutcome) -> Self {
+        match outcome {
+            GoalOutcome::Reached => Self::Reached,
+            GoalOutcome::Failed => Self::Failed,
+            GoalOutcome::Refused => Self::Refused,
+            GoalOutcome::Interrupted => Self::Held,
+            GoalOutcome::Deferred => Self::Deferred,
+            GoalOutcome::Postponed => Self::Postponed,
+        }
     }
 }
 

@@ -4,11 +4,15 @@ use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
 
 use plan::{DataFormat, Fact, Health, Member, NodeObservation, Process, Role};
 use serde::{Deserialize, Serialize};
-use supervise::{NodeState, Phase, discover, process::ProcessId};
+use supervise::{Cause, NodeState, Phase, discover, process::ProcessId};
 
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
-    observe::{scope::ObservationTarget, vitals::Vitals},
+    observe::{
+        scope::ObservationTarget,
+        states::{MemberHealth, MemberState, RaftRole},
+        vitals::Vitals,
+    },
     probe::{Probe, measures::Measures},
     problem::{Problem, ProblemCode},
 };
@@ -176,15 +180,12 @@ pub struct MemberReport {
     pub zone: Option<String>,
     pub client_urls: Vec<String>,
     pub peer_urls: Vec<String>,
-    /// `running`, `starting`, `stopping`, `stopped`, `backing-off`, `crash-loop`, `removed`,
-    /// `held`, `foreign` or `unknown`.
-    pub state: String,
-    /// `healthy`, `unhealthy` or `unknown`, by a linearizable read through it.
-    pub health: String,
+    pub state: MemberState,
+    pub health: MemberHealth,
     /// Why the node is not healthy.
     pub reason: Option<String>,
-    /// `leader`, `follower` or `learner`; absent while it does not answer.
-    pub role: Option<String>,
+    /// Absent while it does not answer.
+    pub role: Option<RaftRole>,
     /// Whether it is a learner or no member at all. Unlike `role`, this needs no answer from it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub non_voting: bool,
@@ -245,6 +246,23 @@ pub struct MemberReport {
 
 impl MemberReport {
     #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.health == MemberHealth::Healthy
+    }
+
+    /// Whether it answers as the leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.role == Some(RaftRole::Leader)
+    }
+
+    /// Whether it answers as a learner.
+    #[must_use]
+    pub fn is_learner(&self) -> bool {
+        self.role == Some(RaftRole::Learner)
+    }
+
+    #[must_use]
     pub fn is_etcd_node(&self) -> bool {
         self.program.as_deref() == Some(ETCD_NODE)
     }
@@ -266,6 +284,13 @@ pub struct LastExit {
     pub remedy: String,
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
+}
+
+impl LastExit {
+    #[must_use]
+    pub fn is(&self, cause: Cause) -> bool {
+        self.cause == serde_name(&cause)
+    }
 }
 
 /// The serialized name of a unit enum variant; empty for other values.
@@ -310,18 +335,18 @@ pub(crate) fn note_unmanaged(facts: &mut HostFacts, spec: &spec::ClusterSpec) {
         if let Some((owner, observed)) = owner.zip(observed) {
             observed.health = Fact::Unknown(format!("{owner} runs it without the manager"));
             (report.health, report.reason) = describe_health(observed);
-            "foreign".clone_into(&mut report.state);
+            report.state = MemberState::Foreign;
         }
     }
 }
 
 /// A node's `health` value for the status, and the reason if it is not healthy.
 #[must_use]
-pub fn describe_health(observed: &NodeObservation) -> (String, Option<String>) {
+pub fn describe_health(observed: &NodeObservation) -> (MemberHealth, Option<String>) {
     match &observed.health {
-        Fact::Known(Health::Healthy) => ("healthy".to_owned(), None),
-        Fact::Known(Health::Unhealthy(reason)) => ("unhealthy".to_owned(), Some(reason.clone())),
-        Fact::Unknown(reason) => ("unknown".to_owned(), Some(reason.clone())),
+        Fact::Known(Health::Healthy) => (MemberHealth::Healthy, None),
+        Fact::Known(Health::Unhealthy(reason)) => (MemberHealth::Unhealthy, Some(reason.clone())),
+        Fact::Unknown(reason) => (MemberHealth::Unknown, Some(reason.clone())),
     }
 }
 
@@ -333,21 +358,21 @@ fn runs_without_shim(process: &ProcessId) -> bool {
 /// Fills in the fields that the supervisor knows.
 fn processed(name: &str, state: &NodeState, observed: &NodeObservation) -> MemberReport {
     let run = state.phase.running();
-    let word = match (&state.phase, &observed.process) {
-        (_, Fact::Known(Process::Starting(_))) => "starting",
-        (_, Fact::Known(Process::Removed)) => "removed",
-        (Phase::Running(_), _) => "running",
-        (Phase::Stopping(_), _) => "stopping",
-        (Phase::Stopped, _) => "stopped",
-        (Phase::BackingOff { crash_loop: true, .. }, _) => "crash-loop",
-        (Phase::BackingOff { .. }, _) => "backing-off",
-        (Phase::Held, _) => "held",
-        (Phase::Foreign { .. }, _) => "foreign",
-        (Phase::Unknown { .. }, _) => "unknown",
+    let process_state = match (&state.phase, &observed.process) {
+        (_, Fact::Known(Process::Starting(_))) => MemberState::Starting,
+        (_, Fact::Known(Process::Removed)) => MemberState::Removed,
+        (Phase::Running(_), _) => MemberState::Running,
+        (Phase::Stopping(_), _) => MemberState::Stopping,
+        (Phase::Stopped, _) => MemberState::Stopped,
+        (Phase::BackingOff { crash_loop: true, .. }, _) => MemberState::CrashLoop,
+        (Phase::BackingOff { .. }, _) => MemberState::BackingOff,
+        (Phase::Held, _) => MemberState::Held,
+        (Phase::Foreign { .. }, _) => MemberState::Foreign,
+        (Phase::Unknown { .. }, _) => MemberState::Unknown,
     };
     let (health, reason) = describe_health(observed);
     MemberReport {
-        state: word.to_owned(),
+        state: process_state,
         health,
         reason,
         pid: run.map(|run| run.process.pid),
@@ -378,8 +403,8 @@ pub fn unknown_member(name: &str) -> MemberReport {
         zone: None,
         client_urls: Vec::new(),
         peer_urls: Vec::new(),
-        state: "unknown".to_owned(),
-        health: "unknown".to_owned(),
+        state: MemberState::Unknown,
+        health: MemberHealth::Unknown,
         reason: None,
         role: None,
         non_voting: false,
@@ -414,14 +439,11 @@ pub fn unknown_member(name: &str) -> MemberReport {
 fn answered(member: &mut MemberReport, probe: &Probe, observed: &NodeObservation) {
     let Some(status) = observed.status.known() else { return };
     member.id = Some(status.member.to_string());
-    member.role = Some(
-        match status.role {
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Learner => "learner",
-        }
-        .to_owned(),
-    );
+    member.role = Some(match status.role {
+        Role::Leader => RaftRole::Leader,
+        Role::Follower => RaftRole::Follower,
+        Role::Learner => RaftRole::Learner,
+    });
     member.term = Some(status.term.get());
     member.index = Some(status.index.get());
     member.applied = Some(status.applied.get());

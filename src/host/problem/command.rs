@@ -66,6 +66,37 @@ pub enum AdvisedCommand {
 }
 
 impl AdvisedCommand {
+    /// Reads a command line, as older agents send it and as messages quote it.
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Self> {
+        shlex::split(line.strip_prefix("etcd-manager ")?).map(Self::Received)
+    }
+
+    /// Whether the command would do harm if it reached another cluster.
+    #[must_use]
+    pub fn changes_cluster(&self) -> bool {
+        const VERBS: [&str; 11] = [
+            "apply", "defrag", "destroy", "member", "recover", "restart", "restore", "resume",
+            "start", "stop", "undrain",
+        ];
+        self.arguments().first().is_some_and(|verb| VERBS.contains(&verb.as_str()))
+    }
+
+    /// Whether the command signs a certificate or decrypts a backup.
+    #[must_use]
+    pub fn uses_offline_key(&self) -> bool {
+        let arguments = self.arguments();
+        let words = Vec::from_iter(arguments.iter().map(String::as_str));
+        match words[..] {
+            ["offboard" | "pki" | "token", ..] | ["user", "add", ..] | ["backup", "setup", ..] => {
+                true
+            }
+            ["restore", ..] => !words.contains(&"--from-snapshot"),
+            ["apply" | "member" | "control", ..] => words.contains(&"--ssh"),
+            _ => false,
+        }
+    }
+
     #[must_use]
     pub fn arguments(&self) -> Vec<String> {
         let words: &[&str] = match self {

@@ -42,7 +42,7 @@ pub async fn refresh(
     for (host, answer) in hosts.into_iter().zip(answers) {
         let answer = answer.unwrap_or_else(|_elapsed| Err(Failure::failed("no answer")));
         if let Err(Failure { text, .. }) = answer.and_then(|pem| import(store, host, &pem)) {
-            reporter.error(&format!("note: cannot fetch the current issuer of {host}: {text}"));
+            reporter.note(&format!("cannot fetch the current issuer of {host}: {text}"));
         }
     }
 }

@@ -139,8 +139,8 @@ pub async fn send_from(
     let recipients = spec.backup.as_ref().map_or(&[][..], |backup| &backup.recipients);
     let encrypted = archive.encrypt(recipients, &hosts_keyring(&**disk, pki, spec)?)?;
     for path in archive.missing_files(spec) {
-        reporter.error(&format!(
-            "warning: a rebuild needs {}, but this machine has no copy to store with the backups. Copy it from a host to {}, and run `etcd-manager apply`",
+        reporter.warning(&format!(
+            "a rebuild needs {}, but this machine has no copy to store with the backups. Copy it from a host to {}, and run `etcd-manager apply`",
             path.display(),
             HostFiles::of(pki).source(spec, path).display()
         ));
@@ -159,7 +159,7 @@ pub async fn send_from(
         if encrypted.is_encrypted_to(&stored.recipients) && !Box::pin(is_dropped(agent)).await {
             return Err(SendError::UnknownSecrets);
         }
-        reporter.error("warning: this machine's copies of the hosts' secrets replace those that another workstation stored\nTo compare them with the hosts' files, run `etcd-manager apply --ssh root`");
+        reporter.warning("this machine's copies of the hosts' secrets replace those that another workstation stored\nTo compare them with the hosts' files, run `etcd-manager apply --ssh root`");
     }
     if applied.is_some_and(|it| !host_files::secrets(&it).is_subset(&host_files::secrets(spec))) {
         return Err(SendError::OutdatedSpec);
@@ -177,7 +177,7 @@ pub async fn send_from(
     if is_keyless(pki)
         && let Err(failure) = last_copy::write(&**disk, pki, &encrypted)
     {
-        reporter.error(&format!("warning: {}", failure.text));
+        reporter.warning(&failure.text);
     }
     Ok(())
 }

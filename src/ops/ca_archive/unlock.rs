@@ -61,10 +61,10 @@ pub async fn unlock(
     } else {
         match fetch(spec, agent_options).await {
             Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(environment.clone()),
-            Err(Failure { code: NO_AGENT, text }) => {
+            Err(Failure { code: NO_AGENT, text, .. }) => {
                 let missing = || Failure::new(NO_AGENT, text + &from_backups(spec, key_file));
                 let stored = last_copy::read(disk, pki).ok_or_else(missing)?;
-                reporter.error("note: no agent has sent the stored CA, so this command uses the copy that it last fetched");
+                reporter.note("no agent has sent the stored CA, so this command uses the copy that it last fetched");
                 stored
             }
             fetched => fetched?,

@@ -63,7 +63,7 @@ impl BackupSource {
         let options = [
             ("--from", self.from.as_ref()),
             ("--credentials-file", self.credentials_file.as_ref()),
-            ("--key-file", self.key_file.as_ref()),
+            ("--offline-key", self.key_file.as_ref()),
             ("--agent", agent.as_ref()),
             ("--context", context.as_ref()),
             ("--cert", cert.as_ref()),
@@ -111,7 +111,7 @@ impl Listing {
     fn report(mut self, reporter: &mut dyn Reporter) -> Result<Self, Failure> {
         let last = self.problems.pop_if(|_| self.sources.is_empty());
         for problem in &self.problems {
-            reporter.error(&format!("warning: {}", problem.text));
+            reporter.warning(&problem.text);
         }
         last.map_or(Ok(self), Err)
     }
@@ -276,8 +276,8 @@ fn listed_in(
     if let Some(ListedLocation { store, .. }) = sources.iter().find(is_shared)
         && spec.as_ref().is_some_and(|spec| !remote_hosts(spec).is_empty())
     {
-        reporter.error(&format!(
-            "warning: only this host's files are read, and other hosts may have later states. `--from {}` reads them all",
+        reporter.warning(&format!(
+            "only this host's files are read, and other hosts may have later states. `--from {}` reads them all",
             store.directory_name()
         ));
     }
@@ -369,9 +369,9 @@ async fn ask_agents(
         match listed_by_agents.await {
             Ok(is_group) => has_stores = is_group && wants_stores,
             Err(_) if !needs_agent => {}
-            Err(Failure { code, text }) => {
+            Err(Failure { code, text, .. }) => {
                 let text = format!("cannot list the backups on the other hosts: {text}");
-                listing.problems.push(Failure { code, text });
+                listing.problems.push(Failure::new(code, text));
             }
         }
     }
@@ -462,7 +462,7 @@ impl<'a> Reader<'a> {
             self.list(all, &mut warnings)
         });
         warnings.dedup();
-        warnings.iter().for_each(|warning| reporter.error(&format!("warning: {url}: {warning}")));
+        warnings.iter().for_each(|warning| reporter.warning(&format!("{url}: {warning}")));
         let mut found = found.map_err(|error| to_failure(error.to_string()))?;
         found.retain(|it| !it.inventory.backups.is_empty());
         Ok(found)

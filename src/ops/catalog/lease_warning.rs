@@ -31,10 +31,8 @@ pub fn report_restored_ttls(
 ) {
     match leases_of_unknown_ttl(disk, snapshot) {
         Ok(ids) => report_leases(&ids, ttl, reporter),
-        Err(error) => reporter.error(&format!(
-            "warning: cannot check the lease TTLs in {}: {error}",
-            snapshot.display()
-        )),
+        Err(error) => reporter
+            .warning(&format!("cannot check the lease TTLs in {}: {error}", snapshot.display())),
     }
 }
 
@@ -54,8 +52,8 @@ pub(crate) fn report_leases(ids: &[i64], ttl: Option<i64>, reporter: &mut dyn Re
             shown.join(", ")
         ));
     }
-    reporter.error(&format!(
-                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. To let them expire, pass `--unknown-lease-ttl TIME` to `etcd-manager restore`. After a restore without it, remove each with `etcd-manager ctl lease revoke ID`.",
+    reporter.warning(&format!(
+                "these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. To let them expire, pass `--unknown-lease-ttl TIME` to `etcd-manager restore`. After a restore without it, remove each with `etcd-manager ctl lease revoke ID`.",
                 shown.join(", ")
             ));
 }

@@ -108,7 +108,7 @@ impl<'a> ExactState<'a> {
             })
         })?;
         for fault in fault_lines(catalog).iter().skip(reported) {
-            reporter.note(&format!("warning: used other files because of {fault}"));
+            reporter.aside(&format!("warning: used other files because of {fault}"));
         }
         *self = Self::new(backups, point, &selector, self.now);
         Ok(keys)

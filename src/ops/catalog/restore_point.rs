@@ -127,7 +127,7 @@ pub fn choose_and_read<'a, T>(
     }
 }
 
-const KEY_ADVICE: &str = "Pass the offline key to --offline-key or another private key to --key-file, or run the command as root on one of the cluster's hosts";
+const KEY_ADVICE: &str = "Pass the offline key or another of their private keys to --offline-key, or run the command as root on one of the cluster's hosts";
 
 /// Selects a state by what the catalog knows so far, and checks that its key is there.
 pub(crate) fn choose<'a>(

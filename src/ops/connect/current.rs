@@ -108,7 +108,9 @@ pub(super) fn no_cluster(file: &Path) -> Failure {
 /// The error of loading an absent file, followed by advice.
 fn without_file(file: &Path, advice: &str) -> Failure {
     match spec::load(file).map_err(Failure::from) {
-        Err(Failure { code, text }) => Failure::new(code, format!("{}\n{advice}", text.trim_end())),
+        Err(Failure { code, text, .. }) => {
+            Failure::new(code, format!("{}\n{advice}", text.trim_end()))
+        }
         Ok(_) => Failure::failed(advice),
     }
 }

@@ -50,11 +50,6 @@ pub fn option(cluster: &str) -> String {
     format!("--ssh {}", base::shell::word(known(cluster).as_deref().unwrap_or("root")))
 }
 
-/// Puts the result of [`option`] into advice from an agent, which does not know the user.
-pub fn fill(advice: &str, option: &str) -> String {
-    advice.replace("--ssh root", option)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

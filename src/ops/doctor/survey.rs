@@ -37,7 +37,7 @@ const START: &str = "start the agent on that host, and check the firewall and th
 const NOT_LISTENING: &str = "run `etcd-manager doctor --local` as root on that host. If it finds no cause, start the agent, and check its log and the firewall. A new host answers only after `apply` has set it up";
 
 /// The options that select the hosts.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Scope {
     /// Only this host.
     pub local: bool,

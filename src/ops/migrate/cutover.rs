@@ -66,7 +66,7 @@ pub(super) async fn prepare(
                 return Ok(Attempt::Ready(opening, snapshot));
             }
             Activity::None | Activity::Expiry => {
-                reporter.note("leases have ended in the source; completing the copy again");
+                reporter.aside("leases have ended in the source; completing the copy again");
             }
         }
     }

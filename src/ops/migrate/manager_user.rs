@@ -25,7 +25,7 @@ pub(super) async fn check(
         require_root(user, "which `[auth]` in the spec names", users, source).await?;
         let content = (!local.is_empty()).then(|| std::fs::read_to_string(&auth.password_file));
         let Some(Ok(content)) = content else {
-            reporter.note(&format!(
+            reporter.aside(&format!(
                 "note: the manager's password was not checked, because {file} cannot be read from here. On each new host, it must hold the password of user {user:?} in the source"
             ));
             return Ok(());
@@ -47,7 +47,7 @@ pub(super) async fn check(
         None => local.into_iter().filter_map(host::certificate_user).collect(),
     };
     if names.is_empty() {
-        reporter.note("note: the manager's certificate was not checked, because it cannot be read from here. Its common name must be a user of the source with the role `root`");
+        reporter.aside("note: the manager's certificate was not checked, because it cannot be read from here. Its common name must be a user of the source with the role `root`");
     }
     for name in &names {
         require_root(name, "the common name of the manager's certificate", users, source).await?;

@@ -102,7 +102,7 @@ impl Session {
                     self.invalidate(&reason, reporter)?;
                 }
                 Err(error @ MigrateError::Compacted(_)) if attempts < ATTEMPTS_MAX => {
-                    reporter.note(&format!("{error}; comparing a later revision"));
+                    reporter.aside(&format!("{error}; comparing a later revision"));
                 }
                 Err(error @ MigrateError::Differs { .. }) => {
                     self.state.access = None;
@@ -191,7 +191,7 @@ impl Session {
 
     /// Marks the copy as unusable. Its files stay until a new snapshot replaces them.
     fn invalidate(&mut self, reason: &str, reporter: &mut dyn Reporter) -> io::Result<()> {
-        reporter.note(&format!("a new snapshot is needed: {reason}"));
+        reporter.aside(&format!("a new snapshot is needed: {reason}"));
         (self.state.access, self.base) = (None, None);
         self.workspace.save(&self.state)
     }
@@ -263,7 +263,7 @@ impl Session {
             if !error.is_transient() || failures > WATCH_FAILURES_MAX {
                 return Err(error);
             }
-            reporter.note(&format!("warning: {error}; reconnecting"));
+            reporter.aside(&format!("warning: {error}; reconnecting"));
             self.source.fail_over(error).await?;
         }
         Ok(())
@@ -386,7 +386,7 @@ fn announce(
     if reporter.is_json() {
         reporter.json_line(kind, fields);
     } else {
-        reporter.note(text);
+        reporter.aside(text);
     }
 }
 

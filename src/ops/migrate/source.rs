@@ -69,7 +69,7 @@ impl SourceCluster {
             return Err(errors.pop().unwrap_or(MigrateError::Client(ClientError::NoEndpoints)));
         };
         for error in errors {
-            reporter.note(&format!("warning: {error}"));
+            reporter.aside(&format!("warning: {error}"));
         }
         members.extend(failed);
         Ok(Self { members, page_tls, cluster, is_identified: true, failing_since: None })

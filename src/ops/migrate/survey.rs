@@ -96,7 +96,7 @@ impl Survey {
             let Self { cluster_id, version, revision, members, .. } = self;
             let (size, auth) =
                 (shown_bytes(self.db_bytes), if self.auth_enabled { "on" } else { "off" });
-            reporter.note(&format!(
+            reporter.aside(&format!(
                 "source: cluster {cluster_id}, etcd {version}, {members} members, revision {revision}, {size}, authentication {auth}"
             ));
         }
@@ -124,11 +124,11 @@ impl Survey {
                 "note: --from names one URL. With several, the migration continues if that member fails",
             ),
         ];
-        notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| reporter.note(text));
+        notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| reporter.aside(text));
         if let Some(content) = self.v2_content {
-            reporter.note(&format!("the source also has {content}. The new cluster serves them only with `enable-v2`, or as etcd 3.3"));
+            reporter.aside(&format!("the source also has {content}. The new cluster serves them only with `enable-v2`, or as etcd 3.3"));
         }
-        self.v2_warning.iter().for_each(|warning| reporter.note(warning));
+        self.v2_warning.iter().for_each(|warning| reporter.aside(warning));
     }
 
     /// Refuses a source whose users would lock the manager out of the new cluster.

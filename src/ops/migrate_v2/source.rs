@@ -36,7 +36,7 @@ impl V2Source {
                     "the agent is too old to read v2 keys. Upgrade etcd-manager on its host first";
                 return Failure::new(REFUSED, text);
             }
-            let Failure { code, text } = status.into();
+            let Failure { code, text, .. } = status.into();
             Failure::new(code, format!("cannot read the v2 keys: {text}"))
         })
     }
@@ -75,7 +75,7 @@ impl V2Source {
             follow(self.0.verify_backup(request).await?.into_inner(), reporter).await?;
         }
         if !is_pinned(&backup) {
-            reporter.note(&format!(
+            reporter.aside(&format!(
                 "warning: the agent is too old to pin backup {0}, so it will be pruned. To keep it, run `etcd-manager backup export --id {0} FILE`",
                 backup.id
             ));
@@ -92,7 +92,7 @@ async fn follow(
         match line.kind() {
             Kind::End if line.outcome() == Outcome::Converged => return Ok(()),
             Kind::End => return Err(not_backed_up(&line.text)),
-            Kind::Note => reporter.note(&line.text),
+            Kind::Note => reporter.aside(&line.text),
             _ => reporter.update(&|| line.text.clone()),
         }
     }

@@ -148,8 +148,8 @@ impl Digests {
                 "recorded the digest of etcd in {}; commit that file with the spec",
                 shown(&self.file)
             )),
-            Err(failure) => reporter.error(&format!(
-                "warning: cannot record the digest of etcd, which a rebuild needs: {}",
+            Err(failure) => reporter.warning(&format!(
+                "cannot record the digest of etcd, which a rebuild needs: {}",
                 failure.text
             )),
         }
@@ -176,7 +176,7 @@ pub async fn record_reported(
     let found = reported(&status).map(agreed).unwrap_or_default();
     match Digests::beside(&spec.source, disk) {
         Ok(mut digests) => digests.record_and_report(found, disk, reporter),
-        Err(failure) => reporter.error(&format!("warning: {}", failure.text)),
+        Err(failure) => reporter.warning(&failure.text),
     }
 }
 

@@ -159,7 +159,7 @@ impl PlainMember {
 
 /// Checks that the members run exactly as the spec describes, so that their units will work too.
 pub(super) fn check_ready(report: &StatusReport) -> Result<(), Failure> {
-    let is_unfit = |it: &&MemberReport| it.health != "healthy" || it.non_voting;
+    let is_unfit = |it: &&MemberReport| !it.is_healthy() || it.non_voting;
     let reason = if let Some(member) = report.members.iter().find(|it| it.is_etcd_node()) {
         return Err(refused(&format!("{} runs etcd-node. {SWITCH}", member.name)));
     } else if let Some(drain) = &report.drain {

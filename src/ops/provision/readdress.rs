@@ -192,12 +192,14 @@ impl<'a> Readdress<'a> {
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
         if let Some(old) = &self.old {
-            self.switch_hosts(&old.spec, reporter).await.map_err(|Failure { code, text }| {
-                Failure::new(
-                    code,
-                    format!("{text}\nTo resume, fix the cause and run the same command again"),
-                )
-            })?;
+            self.switch_hosts(&old.spec, reporter).await.map_err(
+                |Failure { code, text, .. }| {
+                    Failure::new(
+                        code,
+                        format!("{text}\nTo resume, fix the cause and run the same command again"),
+                    )
+                },
+            )?;
         }
         if self.context().is_some_and(|it| it.ssh.is_none())
             && let Some(change) = self.login.choose_routes(self.spec, &self.options.tls).await?
@@ -210,8 +212,8 @@ impl<'a> Readdress<'a> {
         for (old, host) in self.change.hosts.iter().filter(|_| outcome.code() == OK) {
             let step = Step::DeleteKeys { old: old.clone() };
             if let Err(Failure { text, .. }) = call::<()>(&self.login, host, &step).await {
-                reporter.error(&format!(
-                    "warning: {text}. To delete its old keys, run the same command again"
+                reporter.warning(&format!(
+                    "{text}. To delete its old keys, run the same command again"
                 ));
             }
         }

@@ -178,7 +178,7 @@ pub async fn prepare(
         reporter.line("checking the hosts over SSH ...");
     }
     let inspection = Inspection { setup, programs: &programs, agents: &agents, environment };
-    supply::warnings(&uploads, &digests).for_each(|it| reporter.error(&format!("warning: {it}")));
+    supply::warnings(&uploads, &digests).for_each(|it| reporter.warning(&it));
     let mut hosts = Box::pin(inspection.survey_all(sessions)).await;
     let supply = Supply::new(setup, &digests, &hosts);
     let found = Box::pin(supply.complete(&mut hosts, &mut uploads)).await;
@@ -209,7 +209,7 @@ pub async fn prepare(
     }
     match route::save(spec, &agent_options.tls) {
         Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),
-        Err(failure) => reporter.error(&format!("warning: {}", failure.text)),
+        Err(failure) => reporter.warning(&failure.text),
     }
     let agents = &Agents::new(spec, agent_options)?;
     let is_adoption = setup.is_adoption;
@@ -275,7 +275,7 @@ fn read_programs(
 fn show(hosts: &[HostPlan], setup: Setup<'_>, reporter: &mut dyn Reporter) -> Result<(), Failure> {
     let mut problems = String::new();
     for HostPlan { host, warnings, problems: own, .. } in hosts {
-        warnings.iter().for_each(|text| reporter.error(&format!("warning: {host}: {text}")));
+        warnings.iter().for_each(|text| reporter.warning(&format!("{host}: {text}")));
         problems.extend(own.iter().map(|text| format!("{host}: {text}\n")));
     }
     let is_document = setup.is_dry_run && setup.output == Output::Json;

@@ -59,13 +59,11 @@ pub enum SourceError {
     #[error("{0}. Pass the cluster's offline key to --offline-key")]
     KeyFile(#[from] KeyFileError),
     #[error(
-        "key file {} is not a regular file. Save the key in a file with mode 0600, for example in /dev/shm, and pass that to --key-file",
+        "key file {} is not a regular file. Save the key in a file with mode 0600, for example in /dev/shm, and pass that to --offline-key",
         .0.display()
     )]
     KeyNotAFile(PathBuf),
-    #[error(
-        "the backups in {0} are encrypted. Pass their key to --key-file, or the offline key to --offline-key"
-    )]
+    #[error("the backups in {0} are encrypted. Pass their key to --offline-key")]
     NoKey(String),
     #[error("cannot read {}: {cause}. {}", location.display(), access_advice(location, cause))]
     Unreadable { location: PathBuf, cause: io::Error },

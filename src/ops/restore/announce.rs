@@ -5,6 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent::VoterClass;
 use backup::{Manifest, SnapshotFacts};
 use serde::Deserialize;
 use spec::ClusterSpec;
@@ -45,7 +46,7 @@ pub(super) fn unknown_voters(evidence: &str) -> Vec<Voter> {
         voters: Vec<Voter>,
     }
     let voters = serde_json::from_str(evidence).map(|it: Evidence| it.voters).unwrap_or_default();
-    voters.into_iter().filter(|voter| voter.class == "UNKNOWN").collect()
+    voters.into_iter().filter(|voter| VoterClass::Unknown.is(&voter.class)).collect()
 }
 
 /// What the agents rely on without proof.

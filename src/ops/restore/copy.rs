@@ -105,7 +105,7 @@ impl Job<'_> {
         if self.arguments.ssh.ssh.is_some() {
             return Err(Failure::new(REFUSED, format!("no host was changed: {text}")));
         }
-        reporter.error(&format!("warning: {text}"));
+        reporter.warning(&text);
         Ok(())
     }
 

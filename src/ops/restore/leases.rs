@@ -49,7 +49,7 @@ impl Job<'_> {
                 report_restored_ttls(disk, &file.file, arguments.unknown_lease_ttl, reporter);
             }
             Err(failure) => {
-                reporter.error(&format!("warning: cannot check the lease TTLs: {}", failure.text));
+                reporter.warning(&format!("cannot check the lease TTLs: {}", failure.text));
             }
         }
     }

@@ -65,7 +65,7 @@ impl<'a> Job<'a> {
             match built {
                 Ok(built) => {
                     for fault in &built.file.faults {
-                        reporter.error(&format!("warning: used other files because of {fault}"));
+                        reporter.warning(&format!("used other files because of {fault}"));
                     }
                     let point = RestorePoint { bytes: built.file.bytes, ..point.clone() };
                     return Ok((

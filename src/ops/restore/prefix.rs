@@ -177,7 +177,7 @@ async fn read_backup(
     reporter.start_progress(arguments.output);
     let keys = state.read(selection.common_prefix(), &scratch, reporter)?;
     for warning in loss::warnings(&backups.catalog, state.route.manifest.id) {
-        reporter.note(&format!("warning: {warning}"));
+        reporter.aside(&format!("warning: {warning}"));
     }
     Ok((keys, scratch, origin(selection, &state, target)))
 }

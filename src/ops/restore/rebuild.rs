@@ -50,7 +50,7 @@ const HOLDER: &str = "the-lost-cluster";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-lost\nTo copy another cluster into this one, pass its backups to --from, without --confirm-lost (docs/backups/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
+        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-old-hosts-gone\nTo copy another cluster into this one, pass its backups to --from, without --confirm-old-hosts-gone (docs/backups/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
     )]
     NotPending,
     #[error(
@@ -64,7 +64,7 @@ pub(super) enum Refusal {
     )]
     OtherCluster(String),
     #[error(
-        "no host was changed: the loss of the old hosts is not confirmed. Without a terminal, pass --confirm-lost"
+        "no host was changed: the loss of the old hosts is not confirmed. Without a terminal, pass --confirm-old-hosts-gone"
     )]
     Unconfirmed,
     #[error(
@@ -109,7 +109,7 @@ impl Rebuild<'_> {
         }
         let (stored, kit, unreadable) = self.open()?;
         if let Some(text) = unreadable {
-            reporter.error(&format!("warning: {text}"));
+            reporter.warning(&text);
         }
         self.check_lost(&kit).await?;
         let job = Job { arguments, spec, backups: &stored.backups, is_new: true, environment };
@@ -186,10 +186,7 @@ impl Rebuild<'_> {
         }
         if outcome.code() == OK {
             if let Err(failure) = upload::clear(&mut agent).await {
-                reporter.error(&format!(
-                    "warning: cannot remove the uploaded snapshot: {}",
-                    failure.text
-                ));
+                reporter.warning(&format!("cannot remove the uploaded snapshot: {}", failure.text));
             }
             Box::pin(self.finish(&mut agent, reporter)).await?;
         }

@@ -88,6 +88,6 @@ fn refused(status: Status) -> Failure {
         let text = "nothing was changed: the agent is too old to accept an uploaded snapshot. Run this command on its host";
         return Failure::new(REFUSED, text);
     }
-    let Failure { code, text } = status.into();
+    let Failure { code, text, .. } = status.into();
     Failure::new(code, format!("cannot send the snapshot to the agent: {text}"))
 }

@@ -135,7 +135,7 @@ pub(super) async fn account_drift(agent: &mut AgentClient<Channel>, reporter: &m
     if spec::parse(applied.source.as_ref(), &applied.text)
         .is_ok_and(|it| !it.spec.accounts.is_empty())
     {
-        reporter.error("note: users, roles and whether authentication is enabled now come from the restored data. `etcd-manager status` shows any difference from the spec, and the command that corrects it");
+        reporter.note("users, roles and whether authentication is enabled now come from the restored data. `etcd-manager status` shows any difference from the spec, and the command that corrects it");
     }
 }
 

@@ -15,7 +15,7 @@ use base::layout::printable;
 use client::Member;
 use futures::future::join_all;
 use host::{
-    Counters, MemberReport,
+    Counters, MemberHealth, MemberReport, MemberState, RaftRole,
     problem::{Area, Problem, ProblemCode},
 };
 use serde::Serialize;
@@ -32,10 +32,6 @@ use crate::{
     outcome::Failure,
 };
 
-const HEALTHY: &str = "healthy";
-const UNHEALTHY: &str = "unhealthy";
-const UNREACHABLE: &str = "unreachable";
-const UNKNOWN: &str = "unknown";
 /// Automatic compaction first runs after its retention period, which the API does not report.
 const COMPACTION_WAIT: Duration = Duration::from_secs(24 * 3600);
 
@@ -254,7 +250,8 @@ fn evaluate(view: &ClusterView, samples: &[Option<Sample>], others: &[Metrics]) 
     agent::clear_stale_leaders(&mut members);
     let mut status = UnmanagedStatus::new(view.id.to_string(), members);
     view.disagreements().into_iter().for_each(|it| status.add(it));
-    let unknown = view.members.iter().zip(&status.members).filter(|it| it.1.health == UNKNOWN);
+    let unknown =
+        view.members.iter().zip(&status.members).filter(|it| it.1.health == MemberHealth::Unknown);
     let (hidden, unasked): (Vec<&Member>, Vec<&Member>) =
         unknown.map(|it| it.0).partition(|it| view.hidden.contains(&it.id));
     status.connected_voters = hidden
@@ -309,33 +306,38 @@ fn member_report(view: &ClusterView, member: &Member, samples: &[Option<Sample>]
         id: Some(member.id.to_string()),
         client_urls: member.client_urls.clone(),
         peer_urls: member.peer_urls.clone(),
-        state: UNKNOWN.to_owned(),
-        role: member.is_learner.then(|| "learner".to_owned()),
+        state: MemberState::Unknown,
+        role: member.is_learner.then_some(RaftRole::Learner),
         ..MemberReport::default()
     };
     let found = view.answers.iter().zip(samples).find(|it| it.0.status.member == member.id);
     let Some((MemberAnswer { status, fault, .. }, sample)) = found else {
         let failed = view.unreachable.iter().find(|(url, _)| member.client_urls.contains(url));
         let (health, reason) = match failed {
-            Some((_, cause)) => (UNREACHABLE, Some(cause.clone())),
+            Some((_, cause)) => (MemberHealth::Unreachable, Some(cause.clone())),
             None if member.name.is_empty() => {
-                (UNREACHABLE, Some("it has never started".to_owned()))
+                (MemberHealth::Unreachable, Some("it has never started".to_owned()))
             }
-            None if is_connected(view, member, samples) == Some(false) => {
-                (UNREACHABLE, Some("no member that answered is connected to it".to_owned()))
-            }
-            None => (UNKNOWN, None),
+            None if is_connected(view, member, samples) == Some(false) => (
+                MemberHealth::Unreachable,
+                Some("no member that answered is connected to it".to_owned()),
+            ),
+            None => (MemberHealth::Unknown, None),
         };
-        return MemberReport { health: health.to_owned(), reason, ..listed };
+        return MemberReport { health, reason, ..listed };
     };
     let counters = sample.as_ref().map(|it| it.last.counters).unwrap_or_default();
-    let role = if status.leader == Some(member.id) { "leader" } else { "follower" };
+    let role = if status.leader == Some(member.id) { RaftRole::Leader } else { RaftRole::Follower };
     let is_outvoted = view.suspects.are_outvoted && view.suspects.members.contains(&member.id);
     MemberReport {
-        state: "running".to_owned(),
-        health: if fault.is_some() || is_outvoted { UNHEALTHY } else { HEALTHY }.to_owned(),
+        state: MemberState::Running,
+        health: if fault.is_some() || is_outvoted {
+            MemberHealth::Unhealthy
+        } else {
+            MemberHealth::Healthy
+        },
         reason: fault.clone(),
-        role: listed.role.or_else(|| Some(role.to_owned())),
+        role: listed.role.or(Some(role)),
         term: Some(status.term.get()),
         index: Some(status.commit.get()),
         applied: Some(status.applied.get()),
@@ -354,10 +356,10 @@ fn member_report(view: &ClusterView, member: &Member, samples: &[Option<Sample>]
 
 impl UnmanagedStatus {
     fn new(cluster_id: String, mut members: Vec<MemberReport>) -> Self {
-        let voting = || members.iter().filter(|it| it.role.as_deref() != Some("learner"));
-        let count = |health: &str| voting().filter(|it| it.health == health).count();
+        let voting = || members.iter().filter(|it| !it.is_learner());
+        let count = |health: MemberHealth| voting().filter(|it| it.health == health).count();
         let (voters, healthy_voters, unknown_voters) =
-            (voting().count(), count(HEALTHY), count(UNKNOWN));
+            (voting().count(), count(MemberHealth::Healthy), count(MemberHealth::Unknown));
         let majority = voters / 2 + 1;
         let mut status = Self {
             schema: 1,
@@ -375,7 +377,7 @@ impl UnmanagedStatus {
             status.add(Problem::of_cluster(ProblemCode::CorruptAlarm, text));
         } else if healthy_voters == 0 {
             // Voters that this machine cannot reach may have a quorum among themselves.
-            let may_serve = voters - count(UNHEALTHY) >= majority;
+            let may_serve = voters - count(MemberHealth::Unhealthy) >= majority;
             let code = if may_serve { ProblemCode::QuorumUnknown } else { ProblemCode::NoQuorum };
             status.add(Problem::of_cluster(code, "no voter that answered has a quorum"));
         } else if voters >= 3 && healthy_voters + unknown_voters <= majority {
@@ -389,10 +391,10 @@ impl UnmanagedStatus {
         }
         // As in etcd's `/health`, a member that rejects writes is unhealthy, although it votes.
         let is_full =
-            |it: &&mut MemberReport| it.health == HEALTHY && host::reports_full_quota(&it.errors);
+            |it: &&mut MemberReport| it.is_healthy() && host::reports_full_quota(&it.errors);
         for member in members.iter_mut().filter(is_full) {
-            UNHEALTHY.clone_into(&mut member.health);
-            status.healthy_voters -= usize::from(member.role.as_deref() != Some("learner"));
+            member.health = MemberHealth::Unhealthy;
+            status.healthy_voters -= usize::from(!member.is_learner());
         }
         Self { members, ..status }
     }
@@ -452,8 +454,8 @@ impl UnmanagedStatus {
 mod tests {
     use super::*;
 
-    fn member(health: &str) -> MemberReport {
-        MemberReport { health: health.to_owned(), ..MemberReport::default() }
+    fn member(health: MemberHealth) -> MemberReport {
+        MemberReport { health, ..MemberReport::default() }
     }
 
     fn codes(status: &UnmanagedStatus) -> String {
@@ -463,11 +465,23 @@ mod tests {
     #[test]
     fn the_quorum_is_rated_by_the_members_that_answered() {
         for (health, tolerance, expected) in [
-            ([HEALTHY, HEALTHY, HEALTHY], Some(1), ""),
-            ([HEALTHY, HEALTHY, UNKNOWN], None, ""),
-            ([HEALTHY, HEALTHY, UNREACHABLE], Some(0), "no-redundancy"),
-            ([UNHEALTHY, UNKNOWN, UNREACHABLE], None, "quorum-unknown"),
-            ([UNHEALTHY, UNHEALTHY, UNKNOWN], None, "no-quorum"),
+            ([MemberHealth::Healthy, MemberHealth::Healthy, MemberHealth::Healthy], Some(1), ""),
+            ([MemberHealth::Healthy, MemberHealth::Healthy, MemberHealth::Unknown], None, ""),
+            (
+                [MemberHealth::Healthy, MemberHealth::Healthy, MemberHealth::Unreachable],
+                Some(0),
+                "no-redundancy",
+            ),
+            (
+                [MemberHealth::Unhealthy, MemberHealth::Unknown, MemberHealth::Unreachable],
+                None,
+                "quorum-unknown",
+            ),
+            (
+                [MemberHealth::Unhealthy, MemberHealth::Unhealthy, MemberHealth::Unknown],
+                None,
+                "no-quorum",
+            ),
         ] {
             let status = UnmanagedStatus::new(String::new(), health.map(member).into());
             assert_eq!((status.tolerance, codes(&status).as_str()), (tolerance, expected));
@@ -485,9 +499,10 @@ mod tests {
             compact_revision: Some(0),
             fsync_ms: Some(500),
             errors: vec!["memberID:1 alarm:CORRUPT".to_owned()],
-            ..member(HEALTHY)
+            ..member(MemberHealth::Healthy)
         };
-        let other = MemberReport { version: Some("3.5.9".to_owned()), ..member(HEALTHY) };
+        let other =
+            MemberReport { version: Some("3.5.9".to_owned()), ..member(MemberHealth::Healthy) };
         let status = UnmanagedStatus::new(String::new(), vec![neglected, other]);
         assert_eq!(
             codes(&status),

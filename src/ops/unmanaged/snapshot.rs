@@ -143,7 +143,7 @@ async fn from_any<T>(
         match Box::pin(attempt(source)).await {
             Ok(taken) => return Ok((taken, errors)),
             // Every member would reject this user.
-            Err(Failure { code: REFUSED, text }) => {
+            Err(Failure { code: REFUSED, text, .. }) => {
                 return Err(Failure::failed(format!(
                     "cannot take a snapshot of the cluster: {text}"
                 )));

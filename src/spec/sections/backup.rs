@@ -92,10 +92,9 @@ pub(crate) fn read(
     Some((spec, dirs))
 }
 
-/// Whether the table uses object stores or encryption.
-pub(crate) fn has_stores_or_keys(section: &Section) -> bool {
-    let keys = ["credentials-file", "key-file", "recipients"];
-    store_span(section).is_some() || keys.iter().any(|key| section.given(key).is_some())
+/// Whether the table uses object stores.
+pub(crate) fn has_stores(section: &Section) -> bool {
+    store_span(section).is_some()
 }
 
 /// The span of the first object store.

@@ -26,7 +26,11 @@ fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
         "{output}"
     );
     managed.ended(&["destroy", "--confirm", "other"], 5)?;
+    let output = managed.ended(&["destroy", "--dry-run", "--yes"], 0)?;
+    ensure!(output.contains(&phrases::change::members_healthy(3, 3)), "{output}");
     managed.ended(&["pause"], 0)?;
+    managed.ended(&["destroy", "--dry-run"], 5)?;
+    managed.ended(&["defrag", "--dry-run"], 5)?;
     let output = managed.ended(&["destroy", "--confirm", "it"], 5)?;
     ensure!(output.contains(phrases::change::RESUME_FIRST), "{output}");
     managed.ended(&["resume"], 0)?;

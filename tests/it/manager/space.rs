@@ -131,8 +131,10 @@ async fn stock_etcd_with_a_member_down_keeps_its_history_and_the_advice_restores
         ensure!(output.contains(advice), "{output}");
         Ok::<_, anyhow::Error>(())
     })?;
-    ctl::ok(Version::V35, &managed.urls()[0], &["get", "k0", "--rev=2", "--keys-only"])?;
+    managed.ended(&["defrag", "--compact", "--dry-run"], 5)?;
     managed.ended(&["member", "remove", "n3"], 0)?;
+    managed.ended(&["defrag", "--compact", "--dry-run"], 0)?;
+    ctl::ok(Version::V35, &managed.urls()[0], &["get", "k0", "--rev=2", "--keys-only"])?;
     managed.ended(&["defrag", "--compact"], 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())

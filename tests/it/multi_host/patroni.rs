@@ -204,3 +204,28 @@ fn stays_writable_during_a_rotation(server: Kind) -> Result<()> {
     hosts.succeed(&["start"])?;
     was_never_demoted()
 }
+
+#[test]
+fn soak_the_primary_stays_writable_during_an_offboarding_on_stock_etcd() -> Result<()> {
+    shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/fetch/patroni"))?;
+    let hosts = Hosts::initialized_with(Profile::of(Kind::Real37), &["--auth"])?;
+    hosts.apply()?;
+    hosts.succeed(&["pki", "issue", "ann", "--for", "operator"])?;
+    let patroni = Patroni::start(&hosts)?;
+    let started = patroni.await_primary()?;
+    let undisturbed_by = |command: &str, code| -> Result<()> {
+        let output = hosts.run(&Vec::from_iter(command.split(' ')))?;
+        ensure!(output.code == code, "{output:?}");
+        ensure!(patroni.await_primary()? == started, "{command}: {}", patroni.process.log());
+        Ok(())
+    };
+
+    undisturbed_by("offboard ann --yes", 6)?;
+    undisturbed_by("offboard ann --yes --done access", 6)?;
+    copy_credentials(&hosts, "patroni.gen2", patroni.dir.path())?;
+    patroni.reload()?;
+    patroni.await_primary()?;
+    undisturbed_by("offboard ann --yes --done clients", 0)?;
+    // This closes any connection that still has the old certificate.
+    undisturbed_by("restart --all", 0)
+}

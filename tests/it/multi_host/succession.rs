@@ -112,7 +112,7 @@ fn soak_last_host_of_three_continues_after_confirmation() -> Result<()> {
     hosts.network.cut(16)?;
     hosts.network.cut(17)?;
     let output = hosts.run(&one)?;
-    ensure!(output.code == 5 && output.out.contains("--confirm-lost 10.0.34.17"), "{output:?}");
+    ensure!(output.code == 5 && output.out.contains("--lost 10.0.34.17"), "{output:?}");
     let output = hosts.run(&[&one[..], &["--confirm-lost", "10.0.34.99"]].concat())?;
     ensure!(output.code == 2, "{output:?}");
     let output = hosts.run(&both)?;

@@ -8,9 +8,10 @@ use std::{
 };
 
 use base::metrics::Page;
+use control::EventKind;
 use control::{ControlState, Leadership};
 use host::{
-    CertificateReport, MemberReport,
+    CertificateReport, MemberReport, MemberState,
     archives::{self, Sizes},
     problem::ProblemCode,
     serde_name,
@@ -22,20 +23,6 @@ use crate::{
     cluster::{AgentContext, delta_state::Gap},
     status::{StatusReport, gather::gather, problems::of_certificates},
 };
-
-/// The node states listed in docs/monitoring/status-json.md.
-const STATES: [&str; 10] = [
-    "running",
-    "starting",
-    "stopping",
-    "stopped",
-    "backing-off",
-    "crash-loop",
-    "removed",
-    "held",
-    "foreign",
-    "unknown",
-];
 
 /// Renders all metrics. `sizes` caches the sizes of archives between scrapes.
 pub(crate) async fn render(cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>>) -> String {
@@ -116,7 +103,7 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         "Whether a linearizable read through the node succeeds and no alarm blocks writes.",
     );
     for member in &report.members {
-        let healthy = u8::from(member.health == "healthy");
+        let healthy = u8::from(member.is_healthy());
         page.sample("node_healthy", &[("node", &member.name)], healthy);
     }
     page.head(
@@ -125,7 +112,7 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         "Restarts after unexpected exits since the node's last planned start.",
     );
     // A 0 for an unreachable host would look like a counter reset, and its return like new restarts.
-    for member in report.members.iter().filter(|member| member.state != "unknown") {
+    for member in report.members.iter().filter(|member| member.state != MemberState::Unknown) {
         page.sample("node_restarts_total", &[("node", &member.name)], member.restarts);
     }
     page.head(
@@ -173,13 +160,17 @@ fn problems(page: &mut Page, report: &StatusReport) {
 
 fn node_states(page: &mut Page, report: &StatusReport) {
     page.head("nodes", "gauge", "Nodes by state.");
-    for word in STATES {
-        let count = report.members.iter().filter(|member| member.state == word).count();
-        page.sample("nodes", &[("state", word)], count);
+    for state in MemberState::ALL {
+        let count = report.members.iter().filter(|member| member.state == *state).count();
+        page.sample("nodes", &[("state", state.as_str())], count);
     }
     page.head("node_state", "gauge", "Always 1; gives the node's state.");
     for member in &report.members {
-        page.sample("node_state", &[("node", &member.name), ("state", &member.state)], 1_u8);
+        page.sample(
+            "node_state",
+            &[("node", &member.name), ("state", member.state.as_str())],
+            1_u8,
+        );
     }
 }
 
@@ -302,7 +293,7 @@ fn requests(page: &mut Page, report: &StatusReport, state: &ControlState) {
     );
     let Some(last) = &report.last else { return };
     page.head("last_request", "gauge", "Goal and outcome of the last finished request.");
-    page.sample("last_request", &[("goal", &last.goal), ("outcome", &last.outcome)], 1_u8);
+    page.sample("last_request", &[("goal", &last.goal), ("outcome", last.outcome.as_str())], 1_u8);
     if let Some(seconds) = duration(state) {
         page.gauge(
             "last_request_duration_seconds",
@@ -315,8 +306,8 @@ fn requests(page: &mut Page, report: &StatusReport, state: &ControlState) {
 /// The duration of the last finished request; `None` if its events are no longer retained.
 fn duration(state: &ControlState) -> Option<f64> {
     let mut newest = state.events.iter().rev();
-    let ended = newest.find(|event| event.kind == "settled")?;
-    let started = newest.find(|event| event.kind == "request")?;
+    let ended = newest.find(|event| event.kind == EventKind::Settled)?;
+    let started = newest.find(|event| event.kind == EventKind::Request)?;
     let took = Duration::from_millis(ended.at_ms.saturating_sub(started.at_ms));
     Some(took.as_secs_f64())
 }
@@ -436,7 +427,7 @@ fn events(page: &mut Page, state: &ControlState) {
     page.sample("events_total", &[], state.event_number);
     let mut kept: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for event in &state.events {
-        *kept.entry((&event.kind, &event.outcome)).or_default() += 1;
+        *kept.entry((event.kind.as_str(), event.outcome.as_str())).or_default() += 1;
     }
     page.head(
         "events_kept",

@@ -65,7 +65,7 @@ pub(crate) enum FenceError {
 fn manual(hosts: &str) -> String {
     format!(
         "If {hosts} is permanently lost, power it off and run `etcd-manager recover \
-         --confirm-lost HOST`"
+         --lost HOST`"
     )
 }
 

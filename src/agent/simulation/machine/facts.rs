@@ -52,12 +52,15 @@ impl FakeMachine {
         };
         let (health, reason) = host::describe_health(&observation);
         let report = MemberReport {
-            state: process_name.to_owned(),
+            state: process_name.into(),
             health,
             reason,
             restarts: node.exits.into(),
             pid: i32::try_from(node.pid).ok().filter(|_| node.is_alive()),
-            role: observation.status.known().map(|it| format!("{:?}", it.role).to_lowercase()),
+            role: observation
+                .status
+                .known()
+                .map(|it| format!("{:?}", it.role).to_lowercase().into()),
             last_exit: last_exit(node),
             ..host::unknown_member(&node.name)
         };

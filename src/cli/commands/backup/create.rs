@@ -155,5 +155,5 @@ fn print(created: &Created, ui: &mut Ui) {
     ui.line(&format!("backup {id} created in {location}"));
     ui.line(&format!("{keys}{files}{}, {encrypted}, {verified}", base::shown_bytes(created.bytes)));
     created.pruned.iter().for_each(|id| ui.line(&format!("pruned {id}")));
-    created.warnings.iter().for_each(|warning| ui.error(&format!("warning: {warning}")));
+    created.warnings.iter().for_each(|warning| ui.warning(warning));
 }

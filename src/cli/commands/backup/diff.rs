@@ -140,14 +140,14 @@ pub(crate) async fn diff(
     let new = new.transpose().map_err(|it| for_option("--until", it))?;
     print::range(since, until, prefix, reporter);
     if *starts_later {
-        reporter.note("The backups do not reach back to --since, so this starts at the earliest recorded state.");
+        reporter.aside("The backups do not reach back to --since, so this starts at the earliest recorded state.");
     }
     if *ends_earlier {
-        reporter.note(&format!("No writes are recorded after revision {}.", until.revision));
+        reporter.aside(&format!("No writes are recorded after revision {}.", until.revision));
     }
     let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
     if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
-        reporter.note(&format!(
+        reporter.aside(&format!(
             "{note}. Run `etcd-manager backup create` to include the current state."
         ));
     }
@@ -268,7 +268,7 @@ impl<'a> Comparison<'a> {
     fn list_revisions(&self, reporter: &mut dyn Reporter) -> History {
         let mut history = History::default();
         if self.since.epoch != self.until.epoch {
-            reporter.note("Revisions are not listed: the cluster was recovered or restored between the two points.");
+            reporter.aside("Revisions are not listed: the cluster was recovered or restored between the two points.");
             return history;
         }
         let (after, until) = (self.since.revision, self.until.revision);

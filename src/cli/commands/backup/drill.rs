@@ -23,7 +23,7 @@ pub(crate) struct DrillArgs {
     #[arg(long, value_name = "URL", conflicts_with_all = AGENT_ONLY)]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key, or the key of `backup create --endpoints`
-    #[arg(long, visible_alias = "offline-key", value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
+    #[arg(long = "offline-key", alias = "key-file", value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
     key_file: Option<PathBuf>,
     /// With --from: the object store's credentials; read access is enough
     #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
@@ -93,7 +93,7 @@ pub(super) async fn of_snapshot(
         "Its checksum matches and a member starts from it (level: {verification_level})."
     ));
     if keys == 0 {
-        ui.error("warning: the snapshot has no keys");
+        ui.warning("the snapshot has no keys");
     }
     Ok(Outcome::Done)
 }
@@ -123,7 +123,7 @@ fn print(report: &DrillReport, ui: &mut Ui) {
         ui.line(&format!("CA        {}", ca_fingerprint.as_deref().unwrap_or("not available")));
     }
     for warning in &report.warnings {
-        ui.error(&format!("warning: {warning}"));
+        ui.warning(warning);
     }
     let verdict = if report.passed { "passed" } else { "FAILED" };
     let seconds = Duration::from_millis(report.elapsed_ms).as_secs_f64();

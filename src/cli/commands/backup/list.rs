@@ -192,7 +192,7 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
         && let Some(limitation) =
             catalog.verification_level(id).and_then(VerificationLevel::limitation)
     {
-        ui.error(&format!("warning: backup {id} is not fully verified: {limitation}"));
+        ui.warning(&format!("backup {id} is not fully verified: {limitation}"));
     }
     for Row { id, dir, damage, .. } in &rows {
         if let Some(damage) = damage {

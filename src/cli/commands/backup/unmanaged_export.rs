@@ -80,7 +80,7 @@ pub(super) fn finish(
     for warning in
         loss::warnings(catalog, manifest.id).into_iter().chain(shortfall(catalog, manifest))
     {
-        ui.error(&format!("warning: {warning}"));
+        ui.warning(&warning);
     }
     let SnapshotUse { is_kubernetes, alarms } = SnapshotUse::read(disk, out)?;
     let voters = members.map_or(&cluster.voters, |it| &it.0);

@@ -74,7 +74,7 @@ pub(super) fn print(
             }
         }
         if damaged > 0 {
-            ui.error(&format!("warning: damaged lines in the audit log of {host}: {damaged}"));
+            ui.warning(&format!("damaged lines in the audit log of {host}: {damaged}"));
         }
         if !log.error.is_empty() {
             errors.push(format!("cannot read the audit log of {host}: {}", log.error));

@@ -31,7 +31,7 @@ pub(super) async fn run(
     let is_default = file == Path::new(connect::DEFAULT);
     let file = std::path::absolute(file)?;
     let mut recovered = Recovered::read(request, &file, hosts, environment)?;
-    recovered.source.warnings.iter().for_each(|text| ui.error(&format!("warning: {text}")));
+    recovered.source.warnings.iter().for_each(|text| ui.warning(text));
     ui.warnings(&recovered.loaded.warnings);
     review(&recovered, ui)?;
     let (environment, certificate) = &Box::pin(recovered.write(environment)).await?;
@@ -56,7 +56,7 @@ pub(super) async fn run(
         connect::context::path().iter().for_each(|path| report(true, path, "your contexts"));
     }
     ui.print(&base::table(&rows));
-    recovered.gaps(environment)?.iter().for_each(|text| ui.error(&format!("warning: {text}")));
+    recovered.gaps(environment)?.iter().for_each(|text| ui.warning(text));
     if hosts.is_empty() {
         Box::pin(check_cluster(&recovered.loaded, environment, ui)).await;
         return Ok(Outcome::Done);
@@ -83,7 +83,7 @@ fn review(recovered: &Recovered, ui: &mut Ui) -> Result<(), Failure> {
             (shown(&spec.source), TextDiff::from_lines(stored, &recovered.loaded.text));
         let diff = diff.unified_diff().header("the stored spec", &file).to_string();
         let diff = Vec::from_iter(diff.lines().map(agent::escape_controls)).join("\n");
-        ui.error(&format!("warning: {file} differs from the stored spec, and is used instead of it:\n{diff}\nIf the file is outdated, update it, for example with `git pull`, and run this command again"));
+        ui.warning(&format!("{file} differs from the stored spec, and is used instead of it:\n{diff}\nIf the file is outdated, update it, for example with `git pull`, and run this command again"));
     }
     ui.line(if recovered.own_text.is_some() {
         "The settings are those of your spec file.\n"
@@ -111,12 +111,12 @@ async fn check_cluster(loaded: &Loaded, environment: &Environment, ui: &mut Ui) 
     {
         certificates::register(&mut agent, &spec.source, Contact::Reading, environment, ui).await;
         if applied.text != *text {
-            ui.error("warning: the applied spec differs from your file. Compare it with the output of `etcd-manager spec` before the next `apply`");
+            ui.warning("the applied spec differs from your file. Compare it with the output of `etcd-manager spec` before the next `apply`");
         }
         return ui.line(&format!(
             "\nThis machine manages cluster {} again. Your earlier credentials are not revoked; if they were stolen, see docs/operations/rebuild.md#stolen-machines.",
             spec.name
         ));
     }
-    ui.error("warning: no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/handbook/disasters.md#all-hosts-are-lost instead");
+    ui.warning("no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/handbook/disasters.md#all-hosts-are-lost instead");
 }

@@ -48,9 +48,9 @@ pub(super) async fn run(arguments: &List, ui: &mut Ui) -> Result<Outcome, Failur
         name: member.name,
         id: member.id,
         zone: member.zone,
-        role: member.role,
-        state: member.state,
-        health: member.health,
+        role: member.role.map(String::from),
+        state: member.state.into(),
+        health: member.health.into(),
         client_urls: member.client_urls,
         peer_urls: member.peer_urls,
     };

@@ -14,7 +14,7 @@ use ops::{
     provision::enrol::tokens::shown,
     reporter::Reporter,
 };
-use spec::{ClusterSpec, accounts::ROOT};
+use spec::{ClusterSpec, NodeSpec, accounts::ROOT};
 
 use super::{job::Job, keys::given_new_key};
 use crate::{
@@ -167,6 +167,11 @@ fn unmanaged_secrets(spec: &ClusterSpec, mut undeclared: Vec<String>) -> Vec<Str
             "Replace the certificates of etcd and its clients, which come from your own CA."
                 .to_owned(),
         );
+    }
+    let has_jwt_key =
+        |it: &NodeSpec| it.flags.get("auth-token").is_some_and(|it| it.starts_with("jwt"));
+    if spec.nodes.iter().any(has_jwt_key) {
+        tasks.push("Replace the key files that `auth-token` names on every host, and run `etcd-manager restart --all`. That key can sign a login for any user.".to_owned());
     }
     if spec
         .backup

@@ -10,8 +10,7 @@ use ops::{
 };
 use pki::store::{PEOPLE, Store, leaf};
 
-use crate::certificates::locate::is_same;
-use crate::ui::Ui;
+use crate::{certificates::locate::is_same, ui::Ui};
 
 /// Runs before a command. Problems are only warnings, because the command may not need a context.
 pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
@@ -30,8 +29,8 @@ pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
         let name = &context.name;
         match renew(context, file, environment) {
             Ok(()) => ui.error(&format!("renewed your certificate for {name}")),
-            Err(reason) => ui.error(&format!(
-                "warning: your certificate for {name} is valid only until {}, and {reason}. Run \
+            Err(reason) => ui.warning(&format!(
+                "your certificate for {name} is valid only until {}, and {reason}. Run \
                  `etcd-manager pki issue {} --for {} --renew --offline-key FILE`, or ask another \
                  operator for a new {}",
                 certificate.expires(),

@@ -35,8 +35,8 @@ pub(super) async fn issue(
     records::exchange_if_reachable(found, store, Contact::Changing, ui).await;
     if was_operator && holder != Holder::Operator {
         let after = if holder == Holder::Reader { "reader" } else { "client" };
-        ui.error(&format!(
-            "warning: the role of {name} changed from operator to {after}, so the new \
+        ui.warning(&format!(
+            "the role of {name} changed from operator to {after}, so the new \
              certificate cannot change the cluster. To undo this, run `etcd-manager pki issue \
              {name} --for operator --renew`, with the same --dir, --file or --context"
         ));
@@ -61,8 +61,8 @@ fn warn_of_demotion(
     } else {
         "follow docs/access/certificates.md#replace-the-ca-offline".to_owned()
     };
-    ui.error(&format!(
-        "warning: the earlier {} certificate of {name} stays valid for {} days\nTo end that access, {remedy}",
+    ui.warning(&format!(
+        "the earlier {} certificate of {name} stays valid for {} days\nTo end that access, {remedy}",
         old.role,
         old.days_left(now_ms)
     ));

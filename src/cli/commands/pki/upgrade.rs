@@ -84,8 +84,8 @@ pub(crate) async fn run(
              --now if it should not wait for a maintenance window",
         );
     } else if agents.spec.nodes.iter().any(|node| node.binary != Binary::InTree) {
-        ui.error(
-            "note: stock etcd still accepts earlier reader certificates that this PKI directory no \
+        ui.note(
+            "stock etcd still accepts earlier reader certificates that this PKI directory no \
              longer holds, such as renewed ones. Only `etcd-manager pki rotate` excludes them",
         );
     }
@@ -180,8 +180,8 @@ async fn update_file(found: &PkiLocation, agents: &Agents, ui: &mut Ui) {
     let file = local.source.display();
     match edit_file(local, agents).await {
         Ok(true) => ui.line(&format!("edited   {file}: added `{RESTRICT_PEERS}` under [tls]")),
-        Err(failure) if local.has_open_peer_port => ui.error(&format!(
-            "warning: {file} was not changed: {}. Applying it would open the peer port again. \
+        Err(failure) if local.has_open_peer_port => ui.warning(&format!(
+            "{file} was not changed: {}. Applying it would open the peer port again. \
              Replace it with the output of `etcd-manager spec` after this command",
             failure.text
         )),

@@ -1,6 +1,6 @@
 //! The agent's recovery plan as the command line reads it, and the limits that an operator's consent puts on it (R18).
 
-use agent::LossView;
+use agent::{Conclusion, LossView};
 use lineage::Objection;
 use ops::outcome::Failure;
 use serde::Deserialize;
@@ -59,11 +59,11 @@ impl Plan {
 
     /// Whether a recovery is needed and can start.
     pub(super) fn recovers(&self) -> bool {
-        matches!(self.verdict.as_str(), "choose" | "adopt")
+        [Conclusion::Choose, Conclusion::Adopt].iter().any(|it| it.is(&self.verdict))
     }
 
     pub(super) fn serves(&self) -> bool {
-        self.verdict == "serves"
+        Conclusion::Serves.is(&self.verdict)
     }
 
     /// The bound on the loss in log entries, if there is one.

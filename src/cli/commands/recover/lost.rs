@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use agent::{Conclusion, GroupVerdict, VoterClass};
+use host::problem::{AdvisedCommand, Remedy};
 use ops::{
     connect::{self, options::AgentOptions},
     control_group::Group,
@@ -24,7 +26,7 @@ use super::{
     document::Plan,
     names::{Lost, MAY_SERVE, ONLY_AGENTS},
     snapshot_file,
-    verdict::{Situation, with_lost},
+    verdict::Situation,
 };
 use crate::{options::offline_key, ui::Ui};
 
@@ -120,7 +122,10 @@ impl<'a> Run<'a> {
             }
         }
         let group = Group::inspect(job.spec, hosts, &job.arguments.agent_options).await?;
-        if group.found.verdict == "majority" && group.awaits_agents() && !job.arguments.dry_run {
+        if GroupVerdict::Majority.is(&group.found.verdict)
+            && group.awaits_agents()
+            && !job.arguments.dry_run
+        {
             // An interrupted run may have left agents that are still joining. The plan reports those that do not.
             drop(group.await_agents(group.found.group, SETTLE_MAX).await);
         }
@@ -139,7 +144,7 @@ impl<'a> Run<'a> {
 
     /// The control group, if it has to be re-formed.
     fn broken_group(&self) -> Option<&Group<'a>> {
-        self.group.as_ref().filter(|group| group.found.verdict == "successor")
+        self.group.as_ref().filter(|group| GroupVerdict::Successor.is(&group.found.verdict))
     }
 
     fn situation<'b>(&'b self, found: &'b Found) -> Situation<'b> {
@@ -180,26 +185,26 @@ impl<'a> Run<'a> {
         if evidence.in_progress == 0 {
             snapshot_file(self.job.arguments)?;
         }
-        let group = self.group.as_ref();
-        match group.map(|group| group.found.verdict.as_str()) {
-            None | Some("majority" | "successor") => {}
-            Some("join") => {
-                return Err(refused(
-                    "the control group is split. Run `etcd-manager control recover`",
-                ));
+        if let Some(group) = self.group.as_ref().filter(|_| self.broken_group().is_none()) {
+            if GroupVerdict::Join.is(&group.found.verdict) {
+                let text = "the control group is split. Run `etcd-manager control recover`";
+                return Err(refused(text));
             }
-            Some(_) => {
-                let reasons = group.map(Group::obstacles).unwrap_or_default().join("\n  ");
+            if !GroupVerdict::Majority.is(&group.found.verdict) {
+                let reasons = group.obstacles().join("\n  ");
                 let members = if plan.serves() { "the members have a quorum, but " } else { "" };
                 let text =
                     format!("{members}the control group cannot be recovered yet:\n  {reasons}");
-                return Err(refused(&with_lost(&text)));
+                return Err(refused(&text));
             }
         }
         // An agent that has lost its state reports on its node only once it is in a group again.
         let may_clear = self.broken_group().is_some_and(Group::has_replaced_agents);
-        if plan.verdict == "wait" && evidence.in_progress == 0 && !may_clear {
-            let has_log = plan.voters.iter().any(|it| !matches!(&*it.class, "LOST" | "FENCED"));
+        if Conclusion::Wait.is(&plan.verdict) && evidence.in_progress == 0 && !may_clear {
+            let has_log = plan
+                .voters
+                .iter()
+                .any(|it| !VoterClass::Lost.is(&it.class) && !VoterClass::Fenced.is(&it.class));
             let text = match self.job.spec.backup {
                 Some(_) if !has_log => format!("no member has usable data. {FROM_BACKUP}"),
                 _ if self.broken_group().is_some() => "the cluster cannot be recovered yet. To recover only the control group, run `etcd-manager control recover`".to_owned(),
@@ -345,7 +350,8 @@ impl<'a> Run<'a> {
         let moves = off.zip(1..).map(|(node, number): (_, u32)| {
             format!("move {} --host NEW-HOST-{number} {ssh}{key}", node.name)
         });
-        let emptied = plan.voters.iter().filter(|it| plan.serves() && it.class == "LOST");
+        let emptied =
+            plan.voters.iter().filter(|it| plan.serves() && VoterClass::Lost.is(&it.class));
         let commands = moves.chain(emptied.map(|voter| format!("replace {}", voter.node)));
         commands.map(|command| format!("etcd-manager member {command}{options}")).collect()
     }
@@ -353,9 +359,10 @@ impl<'a> Run<'a> {
 
 /// As [`check_possible`], with the advice for nodes that only need a start.
 fn check_needed(evidence: &EvidenceResponse) -> Result<(), Failure> {
-    if evidence.verdict == "restart" && evidence.has_majority {
-        let text = "nothing was changed: a quorum may still exist. Start the nodes with `etcd-manager start`";
-        return Err(Failure::new(REFUSED, text)); // R1
+    if Conclusion::Restart.is(&evidence.verdict) && evidence.has_majority {
+        let start = Remedy::run("start the nodes", AdvisedCommand::Start { nodes: Vec::new() });
+        let text = "nothing was changed: a quorum may still exist.";
+        return Err(Failure::new(REFUSED, text).with_remedy(start)); // R1
     }
     check_possible(evidence)
 }
@@ -363,7 +370,7 @@ fn check_needed(evidence: &EvidenceResponse) -> Result<(), Failure> {
 /// Why a named node does not count as lost. Either its host is off, or its own agent reports its data as lost (R1).
 fn not_lost(node: &str, lost: &Lost, plan: &Plan) -> Option<String> {
     let voter = plan.voters.iter().find(|voter| voter.node == node)?;
-    (voter.class != "LOST" && !lost.hosts.contains(&voter.host)).then(|| {
+    (!VoterClass::Lost.is(&voter.class) && !lost.hosts.contains(&voter.host)).then(|| {
         // R21
         if plan.serves() {
             return format!("{node} is not lost: its host responds, and the cluster has a quorum. Run `etcd-manager status` for the next step");

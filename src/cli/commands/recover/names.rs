@@ -1,4 +1,4 @@
-//! Interprets the values of `--lost` and `--confirm-lost`, and checks from this machine whether the named hosts respond.
+//! Interprets the values of `--lost`, and checks from this machine whether the named hosts respond.
 
 use std::{collections::BTreeSet, time::Duration};
 

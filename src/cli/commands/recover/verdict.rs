@@ -1,5 +1,7 @@
 //! The verdict of `recover --lost` in plain words: what survives, what is lost, and what the operator confirms.
 
+use agent::VoterClass;
+
 use super::document::{Plan, Voter};
 
 const WIDTH: usize = 80;
@@ -52,7 +54,7 @@ impl Situation<'_> {
         row("Warning:", warnings.chain(stopped).chain(unread).chain(left_out).collect());
         if !acts {
             row("Blocked:", plan.missing.clone());
-            row("Do one of:", plan.unblocked_by.iter().map(|it| with_lost(it)).collect());
+            row("Do one of:", plan.unblocked_by.clone());
         }
         text
     }
@@ -82,7 +84,7 @@ impl Situation<'_> {
 
     fn survives(&self) -> Vec<String> {
         let plan = self.plan;
-        let live = plan.voters.iter().filter(|voter| voter.class == "LIVE");
+        let live = plan.voters.iter().filter(|voter| VoterClass::Live.is(&voter.class));
         let live: Vec<String> = live.map(node_and_host).collect();
         let nodes = if live.is_empty() {
             "No member is known to have intact data.".to_owned()
@@ -106,7 +108,8 @@ impl Situation<'_> {
     }
 
     fn known_lost(&self) -> Vec<String> {
-        let lost = self.plan.voters.iter().filter(|it| it.class == "LOST" && !self.is_off(it));
+        let lost =
+            self.plan.voters.iter().filter(|it| VoterClass::Lost.is(&it.class) && !self.is_off(it));
         let mut items: Vec<String> =
             lost.map(|it| format!("The data of {}: {}.", node_and_host(it), it.reason)).collect();
         match self.plan.known_lost() {
@@ -135,8 +138,9 @@ impl Situation<'_> {
             ),
             None => "The last writes, if only the lost nodes had them, including changes to users and roles. Their number is unknown.".to_owned(),
         };
-        let is_open =
-            |it: &&Voter| !matches!(it.class.as_str(), "LIVE" | "LOST") && !self.is_off(it);
+        let is_open = |it: &&Voter| {
+            !VoterClass::Live.is(&it.class) && !VoterClass::Lost.is(&it.class) && !self.is_off(it)
+        };
         let open = plan.voters.iter().filter(is_open);
         let open = open.map(|voter| format!("{}: {}.", node_and_host(voter), voter.reason));
         [writes].into_iter().chain(open).collect()
@@ -170,11 +174,6 @@ impl Situation<'_> {
         };
         group.into_iter().chain([cluster]).collect()
     }
-}
-
-/// Rewrites an agent's advice for `--lost`.
-pub(super) fn with_lost(advice: &str) -> String {
-    advice.replace("pass `--confirm-lost ", "add `--lost ")
 }
 
 fn node_and_host(Voter { node, host, .. }: &Voter) -> String {
@@ -249,7 +248,7 @@ mod tests {
     fn a_serving_cluster_is_not_rebuilt_and_a_blocked_one_gets_advice() {
         let serving = text(&json!({ "verdict": "serves" }), true);
         assert!(!serving.contains("rebuild") && !serving.contains("accept"), "{serving}");
-        let advice = "if h2 is permanently lost, power it off and pass `--confirm-lost h2`";
+        let advice = "if h2 is permanently lost, power it off and add `--lost h2`";
         let blocked = text(&json!({ "verdict": "wait", "unblocked_by": [advice] }), false);
         assert!(blocked.contains("`--lost h2`") && !blocked.contains("You confirm"), "{blocked}");
     }

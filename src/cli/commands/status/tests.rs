@@ -6,6 +6,7 @@ use std::{
 };
 
 use base::{Clock, SystemClock};
+use host::MemberHealth;
 use ops::outcome::{BAD_SPEC, FAILED, NO_AGENT, REFUSED};
 use serde_json::{from_value, json};
 
@@ -45,7 +46,7 @@ fn warnings_do_not_prolong_a_wait() {
 
 #[test]
 fn a_degraded_changing_or_lagging_cluster_prolongs_a_wait() {
-    assert_eq!(rating(|it| it.members[0].health = "unknown".to_owned()), (1, false));
+    assert_eq!(rating(|it| it.members[0].health = MemberHealth::Unknown), (1, false));
     assert_eq!(rating(|it| it.hosts[0].answers = false), (1, false));
     let drain = json!({
         "host": "h", "nodes": ["n1"], "reason": "", "since_ms": 1, "until_reboot": false,

@@ -23,8 +23,8 @@ pub(super) fn text(status: &UnmanagedStatus, has_colour: bool) -> String {
     for member in &status.members {
         let cells = [
             Some(member.name.clone()),
-            Some(member.health.clone()),
-            member.role.clone(),
+            Some(member.health.to_string()),
+            member.role.as_ref().map(ToString::to_string),
             member.version.clone(),
             member.revision.map(|it| it.to_string()),
             member.db_bytes.map(shown_bytes),

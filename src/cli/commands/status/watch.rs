@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use agent::{StatusReport, StatusView};
+use agent::StatusReport;
 use base::{
     layout::{Page, Tone, WIDTH, printable},
     shown_bytes,
@@ -19,6 +19,7 @@ use crate::{
         Collector, Overview,
         text::{clock_time, condition, latency, rate},
     },
+    ui::status_table::{StatusView, status_table},
     ui::{Ui, text},
 };
 
@@ -84,7 +85,7 @@ impl Printed {
         }
         (self.state, self.summary_ms) = (state, overview.now_ms);
         let report = overview.status.value.as_ref().filter(|_| !overview.status.is_stale);
-        let table = report.filter(|_| has_changed).map(|it| agent::status_table(it, view) + "\n");
+        let table = report.filter(|_| has_changed).map(|it| status_table(it, view) + "\n");
         format!("{}\n{}", summary(overview, report, view), table.unwrap_or_default())
     }
 

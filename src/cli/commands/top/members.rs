@@ -1,7 +1,7 @@
 //! The table of members on the summary page. Pure.
 
 use base::shown_bytes;
-use host::MemberReport;
+use host::{MemberHealth, MemberReport};
 use ratatui::{
     layout::Constraint,
     text::Line,
@@ -130,8 +130,8 @@ fn cell(frame_data: FrameData<'_>, member: &MemberReport, column: Column) -> Lin
         Column::Health => Some(health(member, theme)),
         Column::Role => member
             .role
-            .as_deref()
-            .map(|role| span(role, if role == "leader" { BOLD } else { PLAIN }).into()),
+            .as_ref()
+            .map(|role| span(role.as_str(), if member.is_leader() { BOLD } else { PLAIN }).into()),
         Column::Lag => plain(member.lag.map(|lag| lag.to_string())),
         Column::Requests => plain(rates.and_then(|it| it.requests_per_s).map(rate)),
         Column::Trend => rates.map(|it| trend(&it.recent_requests, theme)),
@@ -159,9 +159,9 @@ fn cell(frame_data: FrameData<'_>, member: &MemberReport, column: Column) -> Lin
 
 /// The process state if that explains the member's health, else the health.
 fn health(member: &MemberReport, theme: Theme) -> Line<'static> {
-    let level = match member.health.as_str() {
-        "healthy" => Level::Good,
-        "unhealthy" => Level::Bad,
+    let level = match member.health {
+        MemberHealth::Healthy => Level::Good,
+        MemberHealth::Unhealthy => Level::Bad,
         _ => Level::Warning,
     };
     span(condition(member), theme.style(level)).into()

@@ -1,8 +1,9 @@
 //! The content of the scrolling pages: status, details, plan, events, clients, log and help. Pure.
 
-use agent::{StatusReport, StatusView};
+use agent::StatusReport;
 use base::layout::printable;
 use control::Event;
+use control::EventOutcome;
 use ratatui::text::{Line, Span};
 use serde_json::{Map, Value};
 
@@ -10,9 +11,12 @@ use super::{
     theme::{BOLD, DIM, PLAIN, chunks, labelled, span},
     view::{FrameData, Page, View},
 };
-use crate::overview::{
-    Level,
-    text::{clock_time, event_summary, outcome_label},
+use crate::{
+    overview::{
+        Level,
+        text::{clock_time, event_summary, outcome_label},
+    },
+    ui::status_table::{StatusView, status_table},
 };
 
 const HELP: [(&str, &str); 15] = [
@@ -88,7 +92,7 @@ pub(super) fn event_parts(
     frame_data: FrameData<'_>,
 ) -> (Span<'static>, Span<'static>) {
     let time = format!("{}  ", clock_time(event.at_ms, frame_data.overview.now_ms));
-    let has_failed = ["failed", "refused"].contains(&event.outcome.as_str());
+    let has_failed = matches!(event.outcome, EventOutcome::Failed | EventOutcome::Refused);
     let style = if has_failed { frame_data.theme.style(Level::Bad) } else { PLAIN };
     (span(&time, DIM), span(&event_summary(event), style))
 }
@@ -122,7 +126,7 @@ fn status(
         };
         Line::from(vec![span(label, style), span(" ", PLAIN), span(rest, PLAIN)])
     };
-    let text = agent::status_table(report, &view);
+    let text = status_table(report, &view);
     let text = text.split_once("\n\n").filter(|_| node.is_some()).map_or(&*text, |it| it.1);
     // A command keeps a long argument intact, which would otherwise be cut off.
     let rows = |line: &str| {
@@ -185,7 +189,7 @@ fn event(event: &Event, frame_data: FrameData<'_>, width: u16) -> Vec<Line<'stat
     let (time, summary) = event_parts(event, frame_data);
     let requester = event.requester.as_ref().map(|name| format!("requested by {name}"));
     let parts = [&*summary.content, &event.why, &event.result, requester.as_deref().unwrap_or("")];
-    let is_informative = |part: &&str| !part.is_empty() && *part != event.outcome;
+    let is_informative = |part: &&str| !part.is_empty() && *part != event.outcome.as_str();
     let parts: Vec<&str> = parts.into_iter().filter(is_informative).collect();
     let lines = labelled(&time, &parts.join("; "), width);
     lines.into_iter().map(|line| line.style(summary.style)).collect()

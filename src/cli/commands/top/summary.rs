@@ -3,6 +3,8 @@
 
 use agent::StatusReport;
 use control::Event;
+use control::EventKind;
+use control::EventOutcome;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -170,7 +172,8 @@ fn backups(frame_data: FrameData<'_>, report: &StatusReport) -> Section {
 fn events(frame_data: FrameData<'_>, rows: u16) -> Section {
     let part = &frame_data.overview.events;
     // The result of a step replaces its start, and the operation's section has the current step.
-    let is_shown = |event: &&Event| event.kind != "step" || event.outcome != "begun";
+    let is_shown =
+        |event: &&Event| event.kind != EventKind::Step || event.outcome != EventOutcome::Begun;
     let newest = part.value.iter().flatten().rev().filter(is_shown).take(rows.into());
     let lines = newest.map(|event| {
         let (time, text) = pages::event_parts(event, frame_data);

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 
-use agent::StatusView;
 use nix::{
     pty::{OpenptyResult, Winsize, openpty},
     sys::termios::tcgetattr,
@@ -16,10 +15,13 @@ use ratatui::{
 };
 
 use super::{logs::Log, *};
-use crate::overview::{
-    Overview,
-    clients::ClientTable,
-    tests::{events, overview, report},
+use crate::{
+    overview::{
+        Overview,
+        clients::ClientTable,
+        tests::{events, overview, report},
+    },
+    ui::status_table::StatusView,
 };
 
 const THEME: Theme = Theme { has_colour: false, has_unicode: false };
@@ -104,9 +106,10 @@ fn every_page_survives_any_size_and_removes_control_characters() {
     (report.goal, report.notes) = (Some(odd.clone()), vec![format!("to do: {odd}")]);
     report.warnings = vec![odd.clone()];
     let member = &mut report.members[0];
-    (member.name, member.state, member.health) = (odd.clone(), odd.clone(), odd.clone());
+    (member.name, member.state, member.health) =
+        (odd.clone(), odd.clone().into(), odd.clone().into());
     (member.host, member.version, member.role) =
-        (Some(odd.clone()), Some(odd.clone()), Some(odd.clone()));
+        (Some(odd.clone()), Some(odd.clone()), Some(odd.clone().into()));
     let overview = overview(report, events(&[("step", &odd, "begun")]), 0);
     let entry = serde_json::json!({ "ts": "2026-12-27T13:08:47Z", "level": odd, "msg": odd });
     let log = Log { error: Some(odd.clone()), ..log_of(&format!("{odd}\n{entry}")) };
@@ -164,8 +167,8 @@ fn an_advised_command_selects_the_same_cluster_and_is_never_cut() {
     let advice = serde_json::json!({ "text": "recover", "command": "etcd-manager recover" });
     report.advice = serde_json::from_value(advice).unwrap();
     let overview = overview(report, Vec::new(), 0);
-    let options =
-        StatusView { options: vec!["--context prod".to_owned()], ..StatusView::default() };
+    let mut options = StatusView::default();
+    options.invocation.context = Some("prod".to_owned());
     let frame_data = FrameData {
         overview: &overview,
         log: None,

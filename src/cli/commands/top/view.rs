@@ -1,11 +1,10 @@
 //! The operator's position in `top`, and the keys that change it. Pure.
 
-use agent::StatusView;
 use host::MemberReport;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{clients::Busiest, logs::Log, theme::Theme};
-use crate::overview::Overview;
+use crate::{overview::Overview, ui::status_table::StatusView};
 
 /// The data of one frame.
 #[derive(Debug, Clone, Copy)]

@@ -68,7 +68,7 @@ pub(super) async fn run(
     let base = &edit_spec::base(how, ui).await?;
     let name = generation::current(&base.before.spec.accounts, &add.name);
     if name != add.name {
-        ui.error(&format!("note: {} was rotated, and its user is now {name}", add.name));
+        ui.note(&format!("{} was rotated, and its user is now {name}", add.name));
     }
     let change = Change { base, after: &edited(add, name, base)?, how, environment };
     Box::pin(create(&change, name, add.install_dir.clone(), add.reset_password, ui)).await
@@ -87,7 +87,7 @@ pub(super) async fn create(
     let credentials = Credentials::find(&after.spec, name, how, environment)?;
     let install_dir = install_dir.unwrap_or_else(|| credentials.install_dir());
     if let Some(text) = host::password_warning(&credentials.password_file()) {
-        ui.error(&format!("warning: {text}\nIf that is unintended, correct the file and run: etcd-manager user add {name} --reset-password"));
+        ui.warning(&format!("{text}\nIf that is unintended, correct the file and run: etcd-manager user add {name} --reset-password"));
     }
     if how.no_apply {
         credentials.check(&[])?;

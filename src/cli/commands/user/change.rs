@@ -16,7 +16,7 @@ use spec::Loaded;
 
 use crate::{
     edit_spec::{self, Base, EditArgs},
-    ui::{Ui, confirm, text::view_for},
+    ui::{Ui, confirm, text::invocation_for},
 };
 
 /// While a member is down, an apply ends only at its time limit, and interrupting it would suspend
@@ -81,8 +81,8 @@ impl Change<'_> {
         if !has_converged && is_complete {
             ui.replace_failure("the users and roles match the spec", request.output);
             Box::pin(self.record_certificates(ui)).await;
-            let view = view_for(&request.spec.file, &request.agent_options);
-            let status = view.with_options("etcd-manager status");
+            let invocation = invocation_for(&request.spec.file, &request.agent_options);
+            let status = invocation.complete(&vec!["status".to_owned()].into());
             ui.error(&format!("A member needs attention. For details, run:\n  {status}"));
             return Ok(Outcome::Done);
         }

@@ -164,7 +164,7 @@ impl<'a> Credentials<'a> {
         if self.certificate().is_none()
             && valid.any(|it| it.holder == name && it.role == HolderRole::Operator)
         {
-            ui.error(&format!("warning: {name} has an operator's certificate that is not on this machine, and that has not been revoked. This command issues one for etcd only. For a new operator's certificate, run `etcd-manager pki issue {name} --renew --for operator`"));
+            ui.warning(&format!("{name} has an operator's certificate that is not on this machine, and that has not been revoked. This command issues one for etcd only. For a new operator's certificate, run `etcd-manager pki issue {name} --renew --for operator`"));
         }
     }
 
@@ -306,7 +306,7 @@ impl<'a> Credentials<'a> {
     ) -> Result<(), Failure> {
         let (name, Some(pki)) = (self.name, &self.pki) else { return self.discard() };
         if self.spec.renewal.is_none() {
-            ui.error(&format!("warning: no certificate of {name} was revoked: that requires `renew = true` under [tls]. Its certificates stay valid until they expire, also for a new user of that name"));
+            ui.warning(&format!("no certificate of {name} was revoked: that requires `renew = true` under [tls]. Its certificates stay valid until they expire, also for a new user of that name"));
             if self.certificate().is_some() {
                 disk::replace(&*self.environment.disk, &self.dir.join(REMOVED_FILE), b"")?;
             }
@@ -325,7 +325,7 @@ impl<'a> Credentials<'a> {
             return self.discard();
         }
         if issued.iter().any(|it| it.role != HolderRole::Client) || personal.is_some() {
-            ui.error(&format!("warning: {name} can no longer use `ctl`, but keeps a certificate for the agents. `etcd-manager pki revoke {name}` revokes it. If it is your own, `etcd-manager user add {name} --role root` restores `ctl`"));
+            ui.warning(&format!("{name} can no longer use `ctl`, but keeps a certificate for the agents. `etcd-manager pki revoke {name}` revokes it. If it is your own, `etcd-manager user add {name} --role root` restores `ctl`"));
             return self.discard();
         }
         let mut serials = Vec::from_iter(issued.into_iter().map(|it| it.serial));
@@ -339,8 +339,8 @@ impl<'a> Credentials<'a> {
                 .certificates(CertificatesRequest { revoke, holder, ..Default::default() })
                 .await?;
             if !ui.is_step {
-                ui.error(&format!(
-                    "note: this revokes only the certificates of {name} that the cluster has recorded"
+                ui.note(&format!(
+                    "this revokes only the certificates of {name} that the cluster has recorded"
                 ));
             }
         }

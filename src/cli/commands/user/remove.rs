@@ -44,7 +44,7 @@ pub(super) async fn run(
     for other in
         generation::declared(&spec.accounts, name).into_iter().filter(|it| *it != name.as_str())
     {
-        ui.error(&format!("note: the same application keeps its access as user {other}"));
+        ui.note(&format!("the same application keeps its access as user {other}"));
     }
     // An earlier run may have stopped after the edit.
     if !spec.accounts.users.contains_key(name)

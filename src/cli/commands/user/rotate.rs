@@ -18,7 +18,7 @@ use super::{add, change::Change, credentials::Credentials, list, remove};
 use crate::{
     edit_spec::{self, Base, EditArgs},
     generation,
-    ui::{Ui, text::view_for},
+    ui::{Ui, text::invocation_for},
 };
 
 #[derive(Debug, Args)]
@@ -165,12 +165,11 @@ async fn start(
     let change = Change { base, after: &after, how, environment };
     let outcome = Box::pin(add::create(&change, &new, Some(install_dir), false, ui)).await?;
     if outcome.code() == OK && !how.dry_run && !how.no_apply && !ui.is_step {
-        let command =
-            format!("etcd-manager user rotate {} --retire-old", generation::application(old));
-        let view = view_for(&how.request.spec.file, &how.request.agent_options);
+        let command = ["user", "rotate", generation::application(old), "--retire-old"];
+        let invocation = invocation_for(&how.request.spec.file, &how.request.agent_options);
         ui.error(&format!(
             "\nThe new user is {new}, and {old} keeps its access. Replace the files on every client, update any user name and password in its configuration, and reload or restart it. Then run:\n  {}",
-            view.with_options(&command)
+            invocation.complete(&command.map(str::to_owned).to_vec().into())
         ));
     }
     Ok(outcome)

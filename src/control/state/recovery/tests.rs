@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
+    EventKind,
     entry::{ENTRY_VERSION, Entry},
     recovery::VoterLocation,
 };
@@ -256,7 +257,10 @@ fn a_new_generation_resets_only_its_own_nodes_member_ids() {
     assert_eq!((recovery.phase, recovery.ended_ms), (Phase::Closed, Some(9)));
     let text = serde_json::to_string(&state).unwrap();
     assert_eq!(serde_json::from_str::<ControlState>(&text).unwrap(), state, "a snapshot holds it");
-    assert!(state.events.iter().any(|event| event.kind == "recovery"), "the journal records it");
+    assert!(
+        state.events.iter().any(|event| event.kind == EventKind::Recovery),
+        "the journal records it"
+    );
 }
 
 #[test]

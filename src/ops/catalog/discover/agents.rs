@@ -100,9 +100,9 @@ pub(super) async fn extend_without_group(
         let listed_by_agents = async {
             extend(listing, &mut connect(spec, &agent_options).await?, request, environment).await
         };
-        if let Err(Failure { code, text }) = listed_by_agents.await {
+        if let Err(Failure { code, text, .. }) = listed_by_agents.await {
             let text = format!("cannot list the backups on {host}: {text}");
-            listing.problems.push(Failure { code, text });
+            listing.problems.push(Failure::new(code, text));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent::AddressChange;
+use agent::{AddressChange, Conclusion};
 use control::recovery::ANY_AMOUNT;
 use spec::ClusterSpec;
 use tokio::time::{Instant, sleep};
@@ -72,7 +72,7 @@ pub(super) async fn recover(
         // R18: if every log is intact, the newest holds all that a restart would keep.
         let is_intact =
             view["voters"].as_array().is_some_and(|all| all.iter().all(|it| it["class"] == "LIVE"));
-        if is_intact && evidence.verdict == "choose" {
+        if is_intact && Conclusion::Choose.is(&evidence.verdict) {
             break 0;
         }
         previews += 1;

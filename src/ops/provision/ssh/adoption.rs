@@ -96,8 +96,8 @@ impl Adoption<'_> {
         {
             let session = Session { host: host.clone(), ..session };
             if let Err(cause) = Box::pin(self.keep_password(&spec, &session, environment)).await {
-                reporter.error(&format!(
-                    "warning: cannot keep a copy of the manager's password file: {}",
+                reporter.warning(&format!(
+                    "cannot keep a copy of the manager's password file: {}",
                     cause.text
                 ));
             }

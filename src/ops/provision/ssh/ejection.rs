@@ -170,9 +170,7 @@ impl Ejection<'_> {
             reporter.line(ENDS);
         }
         if plan.members.len() < 3 && states.iter().any(|it| it.phase != Phase::Plain) {
-            reporter.error(
-                "warning: with fewer than three voters, each restart interrupts the cluster",
-            );
+            reporter.warning("with fewer than three voters, each restart interrupts the cluster");
         }
         if !self.is_dry_run {
             reporter.confirm_name(&plan.cluster, self.confirm, "eject it")?;

@@ -99,7 +99,7 @@ impl Execution<'_> {
         let warnings = joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;
         // `join` warns only about an existing etcd service, which an adoption expects.
         for warning in warnings.iter().filter(|_| !self.is_adoption) {
-            reporter.error(&format!("warning: {}: {warning}", host.name()));
+            reporter.warning(&format!("{}: {warning}", host.name()));
         }
         note(reporter, self.output, &format!("{}: started the agent", host.name()));
         self.copy(host, reporter).await

@@ -107,7 +107,7 @@ pub(super) fn read(
     };
     let mut uploads = arguments.iter().map(read).collect::<Result<Vec<Upload>, Failure>>()?;
     for text in warnings(spec, arguments, disk) {
-        reporter.error(&format!("warning: {text}"));
+        reporter.warning(&text);
     }
     let copies = copies_of(spec)?;
     let mut attachments = copies.attachments(disk, spec);
@@ -157,7 +157,7 @@ pub(super) fn keep(
     reporter: &mut dyn Reporter,
 ) -> Result<(), Failure> {
     if let Err(failure) = binaries::keep(disk, &pki_of(spec)?, uploads) {
-        reporter.error(&format!("warning: {}. New hosts will need `--copy` again", failure.text));
+        reporter.warning(&format!("{}. New hosts will need `--copy` again", failure.text));
     }
     let has_archive = spec.backup.iter().any(|it| it.include_ca) && Ledger::find(spec)?.is_some();
     let copies = copies_of(spec)?;

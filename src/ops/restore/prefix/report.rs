@@ -175,9 +175,9 @@ pub(super) fn print_plan(
         || "from a snapshot file".to_owned(),
         |backup| format!("based on backup {backup} ({verified})"),
     );
-    reporter.note(&format!("Source: revision {revision}{time}, {basis}"));
-    origin.notes.iter().for_each(|note| reporter.note(note));
-    reporter.note(&format!(
+    reporter.aside(&format!("Source: revision {revision}{time}, {basis}"));
+    origin.notes.iter().for_each(|note| reporter.aside(note));
+    reporter.aside(&format!(
         "Plan for {} with {selection} in cluster {cluster}:",
         key_count(summary.keys())
     ));
@@ -188,13 +188,13 @@ pub(super) fn print_plan(
         (&summary.lease_expired, "skipped, lease expired"),
         (&summary.unchanged, "unchanged"),
     ];
-    table(&rows).iter().for_each(|row| reporter.note(row));
+    table(&rows).iter().for_each(|row| reporter.aside(row));
     let is_cut = |it: &Tally| it.count > it.examples.len() as u64;
     if !selection.lists_keys && (is_cut(&summary.create) || is_cut(&summary.overwrite)) {
-        reporter.note("Add --keys to list every key.");
+        reporter.aside("Add --keys to list every key.");
     }
     if summary.writes() > 0 {
-        reporter.note(
+        reporter.aside(
             "No key is deleted. The restore is not atomic: clients see the keys return in batches.",
         );
     }
@@ -229,7 +229,7 @@ pub(super) fn print_end(report: &Report, ending: &Ending, reporter: &mut dyn Rep
     if verdict == Verdict::Converged {
         reporter.line(&text);
     } else {
-        reporter.note(&text);
+        reporter.aside(&text);
     }
     Outcome::Verdict(verdict)
 }

@@ -89,7 +89,7 @@ fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     let restore =
         ["restore", "--from", "s3://one/etcd", "--confirm", "it", "--key-file", "safe.key"];
     let output = new.ended(&restore[..5], 2)?;
-    ensure!(output.contains(&safe) && output.contains("--key-file"), "{output}");
+    ensure!(output.contains(&safe) && output.contains("--offline-key"), "{output}");
     s3.fail("flip")?;
     let output = new.ended(&restore, 1)?;
     ensure!(output.contains(&phrases::backup::damaged("-r6")), "{output}");

@@ -1,20 +1,20 @@
 //! Renders the status document as text.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::{Duration, UNIX_EPOCH};
 
+use agent::{Advice, BackupReport, StatusReport, UnconfirmedRestartReport, host_of, is_quota_full};
 use base::{
     layout::{Page, Tone, WIDTH, duration, printable},
     shown_bytes,
 };
 use host::{
-    MemberReport,
-    problem::{Problem, ProblemCode, Severity, capitalised},
+    MemberHealth, MemberReport, MemberState, RaftRole,
+    problem::{Problem, ProblemCode, Remedy, Severity, capitalised},
 };
-
-use crate::status::{
-    Advice, BackupReport, LEGACY_NO_QUORUM_NOTE, StatusReport, UnconfirmedRestartReport,
-    problems::host_of, space::is_quota_full,
-};
+use ops::invocation::Invocation;
 
 /// The columns of the default layout. The last ones are dropped until the table fits.
 const COLUMNS: [&str; 8] =
@@ -28,95 +28,33 @@ const WIDE_COLUMNS: [&str; 14] = [
 
 /// How the status is shown.
 #[derive(Debug, Clone, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub struct StatusView {
+pub(crate) struct StatusView {
     /// Show every column and note, and do not wrap lines.
-    pub is_wide: bool,
+    pub(crate) is_wide: bool,
     /// The width at which prose is wrapped, if not the default.
-    pub width: Option<usize>,
-    pub has_colour: bool,
+    pub(crate) width: Option<usize>,
+    pub(crate) has_colour: bool,
     /// Show the details of these members instead of the table.
-    pub members: Vec<String>,
-    /// The `--file` option that the next command needs to find the same cluster.
-    pub file_option: Option<String>,
-    /// The other options that it needs, such as `--agent`.
-    pub options: Vec<String>,
-    /// The user with which this operator reaches the hosts, if it is known.
-    pub ssh_user: Option<String>,
-    /// Whether a command that uses the CA needs `--offline-key` on this machine.
-    pub needs_offline_key: bool,
+    pub(crate) members: Vec<String>,
+    pub(crate) invocation: Invocation,
 }
 
 impl StatusView {
     /// The next step with which `status` ends.
-    #[must_use]
-    pub fn next_step(&self, report: &StatusReport) -> Option<Advice> {
-        report.next_step().map(|advice| self.present(&advice))
+    pub(crate) fn next_step(&self, report: &StatusReport) -> Option<Advice> {
+        report.next_step().map(|remedy| self.present(&remedy))
     }
 
-    /// Punctuates the text and completes the command.
-    fn present(&self, advice: &Advice) -> Advice {
-        let end = if advice.command.is_some() { ':' } else { '.' };
-        let command = advice.command.as_ref().map(|command| self.with_options(command));
-        Advice { text: format!("{}{end}", self.complete_quoted(&advice.text)), command }
-    }
-
-    /// Completes the quoted commands that change a cluster, so that they cannot reach another one.
-    fn complete_quoted(&self, text: &str) -> String {
-        const VERBS: [&str; 11] = [
-            "apply", "defrag", "destroy", "member", "recover", "restart", "restore", "resume",
-            "start", "stop", "undrain",
-        ];
-        let complete = |part: &str| match part
-            .strip_prefix("etcd-manager ")
-            .and_then(|it| it.split(' ').next())
-        {
-            Some(verb) if VERBS.contains(&verb) => self.with_options(part),
-            Some(_) => part.to_owned() + self.key_option(part),
-            None => part.to_owned(),
-        };
-        text.split('`').map(complete).collect::<Vec<_>>().join("`")
-    }
-
-    /// Adds the options that direct a suggested command at the same cluster.
-    #[must_use]
-    pub fn with_options(&self, command: &str) -> String {
-        let words: Vec<&str> = command.split(' ').collect();
-        let has_file = matches!(words[..], [_, "apply" | "adopt", _, ..]);
-        let options = self.file_option.iter().filter(|_| !has_file).chain(&self.options);
-        let is_new =
-            |option: &&String| !words.contains(&option.split(' ').next().unwrap_or_default());
-        let command = match command.strip_suffix(" --ssh root").zip(self.ssh_user.as_ref()) {
-            Some((start, user)) => format!("{start} --ssh {}", base::shell::word(user)),
-            None => command.to_owned(),
-        };
-        let key = self.key_option(&command);
-        options.filter(is_new).fold(command, |all, it| all + " " + it) + key
-    }
-
-    /// The option for a command that signs a certificate or decrypts a backup.
-    fn key_option(&self, command: &str) -> &'static str {
-        let words: Vec<&str> = command.split(' ').collect();
-        let has = |option| words.contains(&option);
-        let uses_key = match words[..] {
-            [_, "offboard" | "pki" | "token", ..]
-            | [_, "user", "add", ..]
-            | [_, "backup", "setup", ..] => true,
-            [_, "restore", ..] => !has("--from-snapshot"),
-            [_, "apply" | "member" | "control", ..] => has("--ssh"),
-            _ => false,
-        };
-        if self.needs_offline_key && uses_key && !has("--offline-key") {
-            " --offline-key FILE"
-        } else {
-            ""
-        }
+    /// Punctuates the text and completes the commands.
+    fn present(&self, remedy: &Remedy) -> Advice {
+        let end = if remedy.command.is_some() { ':' } else { '.' };
+        let command = remedy.command.as_ref().map(|it| self.invocation.complete(it).to_string());
+        Advice { text: format!("{}{end}", self.invocation.complete_quoted(&remedy.text)), command }
     }
 }
 
 /// Renders a summary, one row per member, the problems, and the next step.
-#[must_use]
-pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
+pub(crate) fn status_table(report: &StatusReport, view: &StatusView) -> String {
     let width = if view.is_wide { usize::MAX } else { view.width.unwrap_or(WIDTH) };
     let mut page = Page::new(width, view.has_colour);
     let next = view.next_step(report);
@@ -191,10 +129,8 @@ fn add_problems(page: &mut Page, report: &StatusReport, view: &StatusView) {
         all.into_iter().partition(|it| it.severity == Severity::Note);
     if view.is_wide {
         // `notes` also has those that a problem explains.
-        let is_listed = |note: &str| {
-            note == LEGACY_NO_QUORUM_NOTE || problems.iter().any(|it| it.to_string() == note)
-        };
-        let rest = report.notes.iter().filter(|note| !is_listed(note));
+        let rest =
+            report.all_notes().filter(|note| !problems.iter().any(|it| it.to_string() == **note));
         notes = rest.map(|note| Problem::of_cluster(ProblemCode::Drift, note)).collect();
     }
     let next = report.next_step();
@@ -231,12 +167,16 @@ fn add_problems(page: &mut Page, report: &StatusReport, view: &StatusView) {
 }
 
 /// The problem's remedy, unless the output ends with it anyway.
-fn own_remedy(problem: &Problem, next: Option<&Advice>) -> Option<Advice> {
-    let mut own = problem.remedy.as_ref().map(Advice::apart).filter(|own| Some(own) != next)?;
+fn own_remedy(problem: &Problem, next: Option<&Remedy>) -> Option<Remedy> {
+    let is_next =
+        |own: &Remedy| next.is_some_and(|it| it.text == own.text && it.command == own.command);
+    let mut own = problem.remedy.clone().filter(|own| !is_next(own))?;
     // The planner's remedies are prose. Their clauses end at the first mention of the next command.
     let is_planners =
         problem.severity == Severity::Note || problem.code == ProblemCode::MemberUnhealthy;
-    let verb = next.and_then(|it| it.command.as_ref()?.split(' ').nth(1)).filter(|_| is_planners);
+    let verb = next
+        .and_then(|it| it.command.as_ref()?.arguments().into_iter().next())
+        .filter(|_| is_planners);
     if let Some(mention) = verb.map(|verb| format!("`etcd-manager {verb}")) {
         let clauses = own.text.split("; ").take_while(|clause| !clause.contains(&mention));
         own.text = clauses.collect::<Vec<_>>().join("; ");
@@ -309,9 +249,9 @@ fn add_details(page: &mut Page, member: &MemberReport) {
 }
 
 fn tone_of(member: &MemberReport) -> Tone {
-    match member.health.as_str() {
-        "healthy" => Tone::Good,
-        "unhealthy" => Tone::Bad,
+    match member.health {
+        MemberHealth::Healthy => Tone::Good,
+        MemberHealth::Unhealthy => Tone::Bad,
         _ => Tone::Warning,
     }
 }
@@ -322,9 +262,9 @@ fn cell(member: &MemberReport, column: &str) -> String {
         "MEMBER" => Some(member.name.clone()),
         "HOST" => host_of(member).map(str::to_owned),
         "ID" => member.id.clone(),
-        "STATE" => Some(member.state.clone()),
-        "ROLE" => member.role.clone(),
-        "HEALTH" => Some(member.health.clone()),
+        "STATE" => Some(member.state.to_string()),
+        "ROLE" => member.role.as_ref().map(ToString::to_string),
+        "HEALTH" => Some(member.health.to_string()),
         "TERM" => number(member.term),
         "INDEX" => number(member.index),
         "LAG" => number(member.lag),
@@ -332,7 +272,9 @@ fn cell(member: &MemberReport, column: &str) -> String {
         "VERSION" => member.version.clone(),
         "PID" => member.pid.map(|pid| pid.to_string()),
         "UPTIME" => member.uptime_s.map(duration),
-        "RESTARTS" => number(Some(member.restarts).filter(|_| member.state != "unknown")),
+        "RESTARTS" => {
+            number(Some(member.restarts).filter(|_| member.state != MemberState::Unknown))
+        }
         _ => None,
     };
     printable(text.as_deref().unwrap_or("-"))
@@ -393,7 +335,7 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
         line += &format!("; {reachable} of {} agents reachable", report.hosts.len());
     }
     // Without a quorum, the recorded leader is stale.
-    let leader = report.hosts.iter().find(|host| host.role == "leader");
+    let leader = report.hosts.iter().find(|host| host.role == RaftRole::Leader);
     let leader = leader.filter(|_| view.is_wide && !report.agents_lack_quorum());
     line.extend(leader.map(|leader| format!("; leader: {}", leader.host)));
     line

@@ -1,0 +1,39 @@
+//! Amends a plan that an agent has sent. It arrives as finished text and JSON, from agents of any release.
+
+use crate::{
+    action::{Note, NoteKind},
+    render::CONVERGED,
+    review::{NO_STEPS, Review},
+};
+
+/// Adds a review to the plan of an agent that makes none.
+pub fn add_review(text: &mut String, json: &mut String, review: &Review) {
+    let steps =
+        if review.has_settings() { text.replacen(CONVERGED, NO_STEPS, 1) } else { text.clone() };
+    *text = review.around(&steps);
+    *json = review.json(&serde_json::from_str::<serde_json::Value>(json).unwrap_or_default());
+}
+
+/// Adds differences that the agents cannot remove to the text and the JSON of a plan.
+pub fn add_differences(text: &mut String, json: &mut String, differences: &[String]) {
+    let Ok(serde_json::Value::Object(mut fields)) = serde_json::from_str(json) else { return };
+    if differences.is_empty() {
+        return;
+    }
+    let (steps, list) = (text.replace(CONVERGED, NO_STEPS), differences.join("\n  - "));
+    *text = format!("{steps}\nDifferences that the agents cannot remove:\n  - {list}\n");
+    fields.insert("changed".to_owned(), true.into());
+    if let Some(serde_json::Value::Array(notes)) = fields.get_mut("notes") {
+        notes.extend(differences.iter().map(|it| {
+            let note = Note {
+                kind: NoteKind::Drift,
+                rule: None,
+                node: None,
+                text: it.clone(),
+                remedy: String::new(),
+            };
+            serde_json::to_value(note).unwrap_or_default()
+        }));
+    }
+    *json = format!("{:#}\n", serde_json::Value::Object(fields));
+}
