@@ -16,6 +16,7 @@ mod legacy;
 mod manual_restore;
 pub(crate) mod members;
 mod notes;
+mod obstacles;
 pub(crate) mod problems;
 mod reachability;
 pub(crate) mod rebuild;

@@ -193,6 +193,7 @@ advised() {
 }
 # Runs `offboard admin` until it waits for the clients.
 start_offboarding() {
+    cp "$home/cluster.toml" "$work/outdated.toml"
     expect 5 offboard ann --offline-key offline.key
     expect 6 offboard admin --offline-key offline.key
     ! compgen -G "$home/offline-*.key" || failed "a key was created before the access had ended"
@@ -214,6 +215,8 @@ hand_out() {
 # old_secrets_fail HOST DRILL-OPTION...
 old_secrets_fail() {
     expect 0 status --output json; ! grep -e offboarding-unfinished -e certificates-outdated "$work/output" || failed "the offboarding is unfinished"
+    install -m 644 "$work/outdated.toml" "$home"
+    expect 5 apply outdated.toml --yes; mentions --revert; rm "$home/outdated.toml"
     [ -z "$(find "$home" -name 'ca-key*')" ] || failed "a CA's key is on the colleague's disk"
     ! on 9 etcd-manager backup verify "${@:2}" --key-file offline.key || failed "the old offline key decrypts the new backups"
     [ -e "$work/people/old-app" ] || return 0

@@ -153,7 +153,11 @@ fn each_section_of_the_summary_uses_one_directory() {
 #[test]
 fn every_handbook_page_ends_with_a_check() {
     let mut faults = Vec::new();
-    for page in &files("docs/handbook", ".md") {
+    // These are not tasks.
+    let is_task = |page: &&PathBuf| {
+        !["first-cluster.md", "troubleshooting.md"].iter().any(|it| page.ends_with(it))
+    };
+    for page in files("docs/handbook", ".md").iter().filter(is_task) {
         if prose(&read(page)).into_iter().rfind(|line| line.starts_with('#')) != Some("## Check") {
             faults.push(format!("{}: end it with the section \"Check\"", short(page)));
         }

@@ -59,6 +59,8 @@ const EXTERNAL_TEXTS: &[&str] = &[
     "not supported for learner",
     "refused by peer",
     "required revision has been compacted",
+    // The replacement of a text from zstd.
+    "the file's content does not match its checksum",
     "tunnel error",
     "unable to resolve",
     "x509: certificate has expired",

@@ -83,7 +83,9 @@ pub(crate) enum Refusal {
     #[error("`recipients`: {0}")]
     Recipients(io::Error),
     /// A new key file cannot decrypt an existing backup.
-    #[error("{0}")]
+    #[error(
+        "{0}. If a colleague has replaced the keys, update your spec file instead, for example with `git pull`"
+    )]
     KeyDropped(String),
     #[error(transparent)]
     StoreConfig(ConfigError),

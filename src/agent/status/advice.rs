@@ -441,7 +441,7 @@ mod tests {
 
     use super::*;
     use crate::status::{
-        LastRequest,
+        Advice, LastRequest,
         fixtures::{healthy, report},
     };
 
@@ -498,7 +498,7 @@ mod tests {
         let mut report = StatusReport { builds: report().builds, ..healthy() };
         assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
         report.converged = false;
-        report.advice = Some(crate::Advice::from(&apply_despite(&[], &report)));
+        report.advice = Some(Advice::from(&apply_despite(&[], &report)));
         assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
         report.members[0].health = MemberHealth::Unhealthy;
         assert_eq!(command(&report), "etcd-manager apply cluster.toml");

@@ -3,7 +3,7 @@
 use host::problem::ProblemCode;
 
 use super::{
-    fixtures::{healthy, report, two_hosts_down, with_findings},
+    fixtures::{fallen, healthy, member, report, two_hosts_down, with_findings},
     *,
 };
 
@@ -41,7 +41,7 @@ fn no_field_is_documented_that_is_not_there() {
         rebuilding: Some("restore".to_owned()),
         maintenance: vec![String::new()],
         problems: Some(report().problems()),
-        next: advice::fallback(&report()),
+        next: advice::conclude(&report(), None),
         members: vec![member("n1"), MemberReport { non_voting: true, ..fallen() }],
         weak_points: spec::weak_points(
             &[spec::Placement { node: "n1", host: "h1", zone: Some("a") }],
@@ -87,7 +87,7 @@ fn a_drain_names_its_end_and_warns_after_an_hour() {
         drain::overdue(&held, 3_599_000).is_none() && drain::overdue(&held, 3_600_000).is_some()
     );
     let report = StatusReport { next: drain::end_later(&healthy(), &held), ..healthy() };
-    assert!(shown(&report).contains("etcd-manager undrain 10.0.34.15"));
+    assert!(report.next_step().unwrap().to_string().contains("etcd-manager undrain 10.0.34.15"));
 }
 
 #[test]

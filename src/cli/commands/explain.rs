@@ -13,7 +13,7 @@ const PROBLEMS: &str = "operations/problems.md";
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Code, such as E-SPEC-03 or link-down, or page, such as docs/README.md [default: list all codes]
+    /// Code, such as E-SPEC-03 or link-down, or page, such as restore or docs/README.md [default: list all codes]
     #[arg(value_name = "CODE|PAGE")]
     code: Option<String>,
 }

@@ -17,7 +17,7 @@ use ops::{
     certificates::Contact,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
-    reporter::{Output, Reporter},
+    reporter::Reporter,
 };
 use pki::{
     issue::{IssueResult, IssuedFile},
@@ -29,14 +29,13 @@ use spec::{
     tls::{HOSTS_DIR, bare, names_of_host},
 };
 
-use self::{online::Rotation, revoke::Revoke, upgrade::Upgrade};
+use self::{listing::Show, online::Rotation, revoke::Revoke, upgrade::Upgrade};
 use crate::{
     certificates::{
         agents::Agents,
         locate::{PkiDirArgs, PkiLocation},
         records,
     },
-    options::output_format,
     ui::Ui,
     variables::PASSWORD_FILE,
 };
@@ -157,15 +156,6 @@ pub(crate) enum Step {
     Drop,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Show {
-    #[command(flatten)]
-    pub(crate) location: PkiDirArgs,
-    /// Output format; docs/pki.md describes the JSON
-    #[arg(long, value_parser = output_format(), default_value = "text")]
-    pub(crate) output: Output,
-}
-
 pub(crate) async fn run(
     pki: &Pki,
     environment: &Environment,
@@ -180,7 +170,7 @@ pub(crate) async fn run(
         },
         PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, ui)).await,
         PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, ui)).await,
-        PkiCommand::Show(show) => Box::pin(show_certificates(show, environment, ui)).await,
+        PkiCommand::Show(show) => Box::pin(listing::run(show, environment, ui)).await,
     };
     let changed = match &pki.command {
         // An online rotation stores each of its phases.
@@ -467,37 +457,4 @@ async fn rotate_offline(
     let next = if store.any_enrolled()?.is_some() { REPLACE_EXPIRED_CA } else { next };
     ui.line(if written.is_empty() { "nothing to do" } else { next });
     Ok(Outcome::Done)
-}
-
-async fn show_certificates(
-    show: &Show,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let found = show.location.find()?;
-    let none = || {
-        let dir = found.dir.display();
-        Failure::failed(format!("no certificates in {dir}; pass the PKI directory with --dir"))
-    };
-    if !found.dir.exists() {
-        return Err(none());
-    }
-    let store = found.open(environment)?;
-    records::exchange_if_reachable(&found, &store, Contact::Reading, ui).await;
-    let mut shown = store.show()?;
-    Box::pin(orphans::mark(&mut shown, &found, &store)).await;
-    match show.output {
-        Output::Json => {
-            let text = serde_json::to_string_pretty(&shown);
-            ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
-        }
-        Output::Text => ui.print(&listing::table(&shown)),
-    }
-    store.expired_elsewhere().iter().for_each(|it| ui.error(it));
-    let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
-    match bad.count() {
-        0 if shown.certificates.is_empty() => Err(none()),
-        0 => Ok(Outcome::Done),
-        count => Err(Failure::failed(format!("{count} certificates cannot be used"))),
-    }
 }

@@ -35,6 +35,15 @@ fn is_protected(applied: &SpecResponse) -> bool {
     parsed(applied).is_some_and(|spec| spec.running.protect)
 }
 
+/// Whether `next` would encrypt backups to a key that an earlier revision had, and the applied one has
+/// dropped. The holder of that key may have left.
+fn revives_key(applied: &SpecResponse, next: &spec::ClusterSpec) -> bool {
+    let is_dropped = |key: &String| {
+        !applied.text.contains(key) && applied.earlier.iter().any(|it| it.text.contains(key))
+    };
+    next.backup.iter().flat_map(|it| &it.recipients).any(is_dropped)
+}
+
 /// Records that a spec may resemble an earlier revision on purpose.
 pub(crate) fn allow_revert(loaded: &Loaded, ui: &mut Ui) {
     ui.edited_spec = Some(loaded.digest.clone());
@@ -56,7 +65,7 @@ pub(crate) async fn before_apply(
         return Ok(Some(*revision));
     }
     let is_protected = is_protected(applied);
-    if is_protected || !asks(ui) {
+    if is_protected || !asks(ui) || revives_key(applied, &loaded.spec) {
         check_outdated(agent, applied, loaded, ui).await?;
     }
     let mut is_confirmed = false;
@@ -86,7 +95,7 @@ pub(crate) async fn before_setup(
     loaded: &Loaded,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
-    if is_protected(applied) {
+    if is_protected(applied) || revives_key(applied, &loaded.spec) {
         check_outdated(agent, applied, loaded, ui).await?;
     }
     if !needs_consent(applied, ui) {
@@ -175,13 +184,18 @@ fn outdated(
     ))
 }
 
-/// Warns of a spec that would undo a later revision, or refuses it with `protect`.
+/// Warns of a spec that would undo a later revision, or refuses it with `protect` or a dropped key.
 pub(crate) async fn check_outdated(
     agent: &mut AgentClient<Channel>,
     applied: &SpecResponse,
     loaded: &Loaded,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
+    if revives_key(applied, &loaded.spec) && ui.edited_spec.as_ref() != Some(&loaded.digest) {
+        let text = "this spec is outdated: it would encrypt backups to a key that has since been removed from `recipients`\n\
+            Update your file, for example with `git pull`. To use that key again on purpose, pass `--revert` to `plan` and `apply`";
+        return Err(Failure::new(REFUSED, text));
+    }
     if outdated(applied, loaded, None, ui).is_none() {
         return Ok(());
     }
@@ -197,7 +211,7 @@ pub(crate) async fn check_outdated(
         return Err(Failure::new(REFUSED, text));
     }
     ui.warning(&format!(
-        "this {danger}\nTo refuse outdated specs, set `protect = true` under [apply]"
+        "this {danger}\nIf that is unintended, update your file, for example with `git pull`. To refuse outdated specs, set `protect = true` under [apply]"
     ));
     Ok(())
 }

@@ -137,7 +137,15 @@ pub async fn send_from(
     archive.mark_known(store).map_err(ArchiveError::from)?;
     let known = known_secrets(store);
     let recipients = spec.backup.as_ref().map_or(&[][..], |backup| &backup.recipients);
-    let encrypted = archive.encrypt(recipients, &hosts_keyring(&**disk, pki, spec)?)?;
+    let hosts_keys = hosts_keyring(&**disk, pki, spec);
+    // An outdated spec names a key of the hosts that is no longer stored.
+    if hosts_keys.is_err()
+        && let Some(applied) = Box::pin(issuers::applied(agent, spec)).await
+        && applied.backup.is_some_and(|it| it.recipients != recipients)
+    {
+        return Err(SendError::OtherRecipients);
+    }
+    let encrypted = archive.encrypt(recipients, &hosts_keys?)?;
     for path in archive.missing_files(spec) {
         reporter.warning(&format!(
             "a rebuild needs {}, but this machine has no copy to store with the backups. Copy it from a host to {}, and run `etcd-manager apply`",

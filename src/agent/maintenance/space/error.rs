@@ -50,6 +50,10 @@ pub(super) enum SpaceError {
     NoClient(#[from] host::ConnectError),
     #[error(transparent)]
     Call(#[from] ClientError),
+    #[error(
+        "the compaction was not confirmed, but may still complete: {0}. It is safe to try again"
+    )]
+    Compact(Box<ClientError>),
     #[error("cannot defragment {member}: {cause}")]
     Defragment { member: String, cause: Box<ClientError> },
     #[error("{0} did not become healthy after defragmentation")]

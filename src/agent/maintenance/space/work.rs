@@ -201,7 +201,7 @@ impl Work<'_> {
             Ok(()) => {}
             // There were no writes since the last compaction.
             Err(error) if is_already_compacted(&error) => {}
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(SpaceError::Compact(error.into())),
         }
         self.await_compacted().await;
         Ok(())

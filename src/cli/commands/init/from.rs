@@ -1,6 +1,6 @@
 //! `init --from`: recovers a cluster's spec and CA from its backups. With hosts, it prepares a rebuild.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use ops::{
     certificates::{self, Contact},
@@ -34,6 +34,8 @@ pub(super) async fn run(
     recovered.source.warnings.iter().for_each(|text| ui.warning(text));
     ui.warnings(&recovered.loaded.warnings);
     review(&recovered, ui)?;
+    // The times of files lag behind the clock by up to a tick.
+    let started = environment.clock.wall() - Duration::from_millis(20);
     let (environment, certificate) = &Box::pin(recovered.write(environment)).await?;
     let mut rows = Vec::new();
     let mut report = |is_new: bool, path: &Path, what: &str| {
@@ -52,7 +54,8 @@ pub(super) async fn run(
         let what =
             if is_keyless(&recovered.pki) { "the CA's records" } else { "the CA and its records" };
         report(true, &recovered.pki.join(AUTHORITY), what);
-        report(true, dir, "your credentials");
+        let modified = certificate.as_deref().and_then(|it| it.metadata().ok()?.modified().ok());
+        report(modified.is_none_or(|at| at >= started), dir, "your credentials");
         connect::context::path().iter().for_each(|path| report(true, path, "your contexts"));
     }
     ui.print(&base::table(&rows));

@@ -7,15 +7,18 @@ use ops::{
     backup_setup::new_keys,
     ca_archive::send,
     connect::{self, saved_key, ssh_user},
-    host_files::is_single_machine,
+    host_files::{HostFiles, is_single_machine},
     offboarding::{Offboarding, old_store::OldStore},
     outcome::{Failure, REFUSED, USAGE},
+    planning,
     provision::enrol::tokens::shown,
     reporter::Reporter,
 };
+use spec::Loaded;
+use wire::agentpb::PlanRequest;
 
 use super::job::Job;
-use crate::certificates::records;
+use crate::certificates::{agents::Agents, records};
 
 /// The offline key of this invocation, if it has the new key.
 pub(super) fn given_new_key<'a>(job: &Job<'a>, record: &Offboarding) -> Option<&'a Path> {
@@ -56,15 +59,23 @@ pub(super) async fn replace(job: &mut Job<'_>, record: &Offboarding) -> Result<(
     }
     let (after, written) = new_keys::spec_for(public, &before, &found.dir, &*environment.disk)?;
     let ssh = job.arguments.ssh.clone();
-    if let Some(local) = written.filter(|_| ssh.is_none() && !is_single_machine(&after.spec)) {
-        let path = after.spec.backup.and_then(|it| it.key_file).unwrap_or_default();
-        let text = format!(
-            "every host needs a new backup key\nPass {}, or copy {} to {} on each host, with mode 0600",
-            ssh_user::option(&before.spec.name),
-            shown(&local),
-            path.display()
-        );
-        return Err(Failure::new(REFUSED, text));
+    if ssh.is_none() && !is_single_machine(&after.spec) {
+        let lack = if written.is_some() {
+            Some("every host needs a new backup key".to_owned())
+        } else {
+            Box::pin(first_refusal(job, &after)).await?
+        };
+        if let Some(lack) = lack {
+            let path =
+                after.spec.backup.iter().find_map(|it| it.key_file.clone()).unwrap_or_default();
+            let text = format!(
+                "{lack}\nPass {}, or copy {} to {} on each host, with mode 0600",
+                ssh_user::option(&before.spec.name),
+                shown(&HostFiles::of(&found.dir).source(&after.spec, &path)),
+                path.display()
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
     }
     if after.text != before.text {
         disk::replace_keeping(&before.spec.source, before.text.as_bytes(), after.text.as_bytes())?;
@@ -83,6 +94,21 @@ pub(super) async fn replace(job: &mut Job<'_>, record: &Offboarding) -> Result<(
     OldStore::of(&after.spec, &found.dir, &*environment.disk)
         .iter()
         .try_for_each(OldStore::keep_copy)
+}
+
+/// Has every agent plan the spec, because each one checks only its own host's key file.
+async fn first_refusal(job: &Job<'_>, spec: &Loaded) -> Result<Option<String>, Failure> {
+    let agents = Agents::find(&job.found()?, &job.store()?, None).await?;
+    for host in &agents.hosts {
+        let request = PlanRequest { source: planning::source(spec), text: spec.text.clone() };
+        if let Err(status) = Box::pin(agents.client(host)?.plan(request)).await {
+            return Ok(Some(format!(
+                "{host} has not accepted the new backup key: {}",
+                status.message()
+            )));
+        }
+    }
+    Ok(None)
 }
 
 /// Also takes the first backup for the new keys.

@@ -110,7 +110,10 @@ pub(super) async fn clients(job: &Job<'_>, record: &Offboarding) -> Result<Failu
                 .to_owned(),
         );
     }
-    tasks.push(format!("Commit and push {}.", shown(&spec.source)));
+    tasks.push(format!(
+        "Commit and push {}, and .gitignore if it has changed. Have your colleagues pull them.",
+        shown(&spec.source)
+    ));
     if record.key.is_some() {
         tasks.push(
             "Give the new offline key to the remaining operators and to the scheduled drill."

@@ -1,12 +1,68 @@
-//! The text of `pki show`.
+//! `pki show`: lists the certificates and their state.
 
 use std::fmt::Write;
 
+use clap::Args;
+use ops::{
+    certificates::Contact,
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::{Output, Reporter},
+};
 use pki::show::CertificateListing;
+
+use super::orphans;
+use crate::{
+    certificates::{locate::PkiDirArgs, records},
+    options::output_format,
+    ui::Ui,
+};
 
 const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
 
-pub(super) fn table(shown: &CertificateListing) -> String {
+#[derive(Debug, Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    pub(crate) location: PkiDirArgs,
+    /// Output format; docs/pki.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+}
+
+pub(super) async fn run(
+    show: &Show,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let found = show.location.find()?;
+    let none = || {
+        let dir = found.dir.display();
+        Failure::failed(format!("no certificates in {dir}; pass the PKI directory with --dir"))
+    };
+    if !found.dir.exists() {
+        return Err(none());
+    }
+    let store = found.open(environment)?;
+    records::exchange_if_reachable(&found, &store, Contact::Reading, ui).await;
+    let mut shown = store.show()?;
+    Box::pin(orphans::mark(&mut shown, &found, &store)).await;
+    match show.output {
+        Output::Json => {
+            let text = serde_json::to_string_pretty(&shown);
+            ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        }
+        Output::Text => ui.print(&table(&shown)),
+    }
+    store.expired_elsewhere().iter().for_each(|it| ui.error(it));
+    let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
+    match bad.count() {
+        0 if shown.certificates.is_empty() => Err(none()),
+        0 => Ok(Outcome::Done),
+        count => Err(Failure::failed(format!("{count} certificates cannot be used"))),
+    }
+}
+
+fn table(shown: &CertificateListing) -> String {
     let mut rows = vec![HEADING.map(str::to_owned).to_vec()];
     rows.extend(shown.certificates.iter().map(|it| {
         let days = it.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());

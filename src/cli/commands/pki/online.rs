@@ -157,10 +157,16 @@ impl Rotation<'_> {
             // Dropping the client would close its connection, and with it the stream.
             let mut agent = self.agents.client(host)?;
             let lines = agent.restart(request).await?.into_inner();
-            let interrupted = "interrupted; run `etcd-manager pki rotate` to resume";
+            let interrupted = if self.ui.is_step {
+                "interrupted"
+            } else {
+                "interrupted; run `etcd-manager pki rotate` to resume"
+            };
             let outcome = self.ui.follow_with_message(interrupted, lines, Output::Text).await?;
             if outcome.code() != 0 || self.agents.ask(host).await?.stale_nodes.contains(&node) {
-                let text = format!("{node} was not restarted, so it lacks the new CA bundle");
+                let text = format!(
+                    "the restart of {node} is not confirmed, so it may lack the new CA bundle"
+                );
                 return Err(Failure::new(outcome.code().max(1), text));
             }
         }
