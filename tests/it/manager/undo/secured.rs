@@ -52,7 +52,7 @@ fn restores_with(kind: Kind, security: &str) -> Result<()> {
     let command = &first(&diff, "deletion")?["command"];
     assert_eq!(
         command,
-        r"etcd-manager restore --prefix '/my\x20app/' --revision 3 --from backups --key-file key"
+        r"etcd-manager restore --prefix '/my\x20app/' --revision 3 --from backups --offline-key key"
     );
     follow(&managed, command, "--confirm it")?;
     assert_eq!(
