@@ -24,15 +24,24 @@ use crate::harness::{
     note,
     oracle::Kind,
     soak,
+    switch::Link,
 };
 
 fn run(walk: &Walk) -> Result<()> {
+    take_all(walk, form(walk, None)?)
+}
+
+fn form(walk: &Walk, disk_mb: Option<u64>) -> Result<Hosts> {
     note(&format!("{walk:?}"));
     let mode = if walk.is_automatic { "auto" } else { "ask" };
     let any_loss = if walk.server == Kind::Ours { "" } else { "max-loss = \"any\"" };
     let settings = format!("[recovery]\nmode = \"{mode}\"\n{any_loss}");
-    let profile = Profile { hosts: walk.hosts, settings: &settings, ..Profile::of(walk.server) };
-    let mut hosts = Hosts::new(profile)?;
+    let profile =
+        Profile { hosts: walk.hosts, settings: &settings, disk_mb, ..Profile::of(walk.server) };
+    Hosts::new(profile)
+}
+
+fn take_all(walk: &Walk, mut hosts: Hosts) -> Result<()> {
     take_steps(&mut hosts, &walk.steps).inspect_err(|_| show_state(&hosts))
 }
 
@@ -127,6 +136,16 @@ fn run_random(mix: Mix) -> Result<()> {
 #[test]
 fn soak_the_advice_leads_out_of_random_accidents() -> Result<()> {
     run_random(Mix::All)
+}
+
+#[test]
+fn soak_the_advice_leads_out_of_random_troubles_at_a_real_size() -> Result<()> {
+    let (seed, mut random) = soak::random();
+    let walk = Walk::generate(seed, &mut random, Mix::All);
+    let mut hosts = form(&walk, Some(2000))?;
+    hosts.fill("/fill/", 50)?;
+    hosts.network.switch()?.mesh(&hosts.numbers, Link::new(10, 0));
+    take_all(&walk, hosts).with_context(|| format!("seed {seed}"))
 }
 
 #[test]
