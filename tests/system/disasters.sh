@@ -341,8 +341,9 @@ stock() {
     [ ${#stored[@]} = 1 ] && cmp "${stored[0]}" "$etcd/etcd" || failed "the binary is not stored once"
     expect 5 "${restore[@]}" --yes; mentions --etcd-sha256
     read -r digest _ < <(sha256sum "$etcd/etcd")
+    expect 5 "${restore[@]}" --yes --etcd-sha256 "$(rev <<<"$digest")"; untouched 4 5 6
     expect 0 "${restore[@]}" --etcd-sha256 "$digest" --dry-run; mentions 'copy /opt/etcd/etcd'
-    cp "$home/old/binaries.sum" "$home"
+    restore+=(--etcd-sha256 "$digest")
     echo >>"${stored[0]}"
     expect 1 backup verify "${from_nas[@]}"; mentions 'does not match its digest'
     expect 5 "${restore[@]}" --yes; mentions 'does not match its digest'
@@ -357,6 +358,7 @@ stock() {
     check_probe
     serves 4 5 6
     on 5 pgrep -f ^/opt/etcd/etcd || failed "the server has changed"
+    grep -q "$digest" "$home/binaries.sum" || failed "the digest is not recorded"
     write 4 rebuilt; back_up
     expect 0 backup verify "${from_nas[@]}"; mentions "$revision"
     # Most hosts are reinstalled. They receive the binary from the remaining one.
