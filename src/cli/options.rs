@@ -244,7 +244,7 @@ impl Convert for RestorePointArgs {
             id: self.id,
             at: self.at,
             revision: self.revision,
-            accepts_loss: false,
+            ..RestorePointSelector::default()
         }
     }
 }

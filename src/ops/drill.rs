@@ -16,7 +16,10 @@ use spec::Binary;
 
 use crate::{
     ca_archive::CaArchive,
-    catalog::{included, loss, restore_point::fault_lines},
+    catalog::{
+        included, loss,
+        restore_point::{fault_lines, missing_key},
+    },
     environment::Environment,
     outcome::{FAILED, Failure, USAGE},
     private_dir,
@@ -275,10 +278,13 @@ fn restore(
     warnings: &mut Vec<String>,
 ) -> Result<RestoredReport, Failure> {
     let catalog = &source.backups.catalog;
-    let bytes = source.latest(environment.clock.wall()).map_err(for_drill)?.bytes;
+    let advise = |failure| with_new_backup(failure, catalog);
+    let bytes = source.latest(environment.clock.wall()).map_err(advise)?.bytes;
     require_space(bytes, scratch, environment)?;
     let snapshot = scratch.join("snapshot.db");
-    let point = source.unpack_latest(environment, &snapshot).map_err(for_drill)?;
+    let point = source
+        .unpack_latest(environment, &snapshot)
+        .map_err(|it| if catalog.faults().is_empty() { it } else { advise(it) })?;
     let (manifest, id, revision) = (point.manifest, point.manifest.id, point.state.revision);
     warnings.extend(point.note);
     warnings
@@ -334,10 +340,12 @@ pub(crate) fn test_restore(
         .map_err(|error| member_failure(&error, scratch, environment))
 }
 
-/// A refusal of the catalog can suggest options that the drill does not have.
-fn for_drill(mut failure: Failure) -> Failure {
-    if ["--revision", "--id"].iter().any(|option| failure.text.contains(option)) {
-        failure.text.push_str("\nThose options are for `etcd-manager restore`. If the cluster is running, run `etcd-manager backup create` and repeat the drill");
+/// Adds the advice for backups that do not lead to the latest state, unless only their key is missing.
+fn with_new_backup(mut failure: Failure, catalog: &Catalog) -> Failure {
+    if missing_key(catalog).is_none() {
+        failure.text.push_str(
+            "\nIf the cluster is running, run `etcd-manager backup create` and repeat the drill",
+        );
     }
     failure
 }

@@ -77,9 +77,8 @@ const FIXED_CONSTANTS: &[&str] = &[
     // These are in files.
     "INSTALL_IN",
     "LOCAL_BACKUPS",
-    // These come from etcd and from the crate `tls`.
+    // This comes from etcd.
     "VERSION_MARK",
-    "ISSUE_NEW",
 ];
 
 /// Functions and macros whose string arguments describe a step or a failure of the test.

@@ -12,8 +12,6 @@ use super::{Check, ENROL, Finding, Subject};
 use crate::config_warnings::check_agent_file;
 
 const RENEW: &str = "renew or replace it as docs/access/certificates.md describes";
-/// The advice at the end of the error for an expired certificate.
-const ISSUE_NEW: &str = ". Issue a new one";
 /// How long before their expiry the store credentials are reported.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
@@ -28,29 +26,35 @@ pub(super) fn certificates(subject: &Subject) -> Vec<Finding> {
     let dirs: BTreeSet<&Path> = agents.chain(nodes).filter_map(Path::parent).collect();
     for dir in dirs {
         let Ok(Some(own)) = issuer::installed(dir) else { continue };
-        if let Some(finding) = issuer_key(subject, dir, own.issuer_for().unwrap_or("HOST")) {
-            findings.push(finding);
-        } else if !subject.is_agent && subject.clock.wall() < own.not_after {
-            let dir = dir.display().to_string();
-            for it in &mut findings {
-                if it.text.contains(ISSUE_NEW) && it.text.contains(&dir) {
-                    it.text = it.text.replace(ISSUE_NEW, "");
-                    it.remedy = Some("start the agent; it renews this certificate".to_owned());
-                }
-            }
-        }
+        findings.extend(issuer_key(subject, dir, own.issuer_for().unwrap_or("HOST")));
     }
     findings
 }
 
-/// Returns a finding unless the issuer in `dir` has a usable key.
-fn issuer_key(subject: &Subject, dir: &Path, host: &str) -> Option<Finding> {
+/// Returns a finding if the certificate has expired, and only the stopped agent is needed to renew it.
+fn awaits_agent(subject: &Subject, file: &Path) -> Option<Finding> {
+    let (dir, now) = (file.parent()?, subject.clock.wall());
+    let own = issuer::installed(dir).ok()??;
+    let leaf = tls::authority::inspect(file).ok()?.into_iter().next()?;
+    let is_renewable = !subject.is_agent && now < own.not_after && has_issuer_key(dir);
+    (is_renewable && now > leaf.not_after).then(|| {
+        let text = format!("the certificate in {} expired at {}", file.display(), leaf.expires());
+        Finding::problem(Check::Certificates, text, "start the agent; it renews this certificate")
+    })
+}
+
+fn has_issuer_key(dir: &Path) -> bool {
     let matches = |key: &&str| {
         let (certificate, key) = (dir.join(issuer::ISSUER_FILE), dir.join(key));
         tls::is_pair(&CertificateFiles { certificate, key })
     };
     // After an interrupted installation, the next renewal puts the requested key into use.
-    if [issuer::ISSUER_KEY_FILE, issuer::NEXT_KEY_FILE].iter().any(matches) {
+    [issuer::ISSUER_KEY_FILE, issuer::NEXT_KEY_FILE].iter().any(matches)
+}
+
+/// Returns a finding unless the issuer in `dir` has a usable key.
+fn issuer_key(subject: &Subject, dir: &Path, host: &str) -> Option<Finding> {
+    if has_issuer_key(dir) {
         return None;
     }
     let key = dir.join(issuer::ISSUER_KEY_FILE);
@@ -88,12 +92,12 @@ fn leaves(subject: &Subject) -> Vec<Finding> {
     if let Some(file) = &subject.agent_file
         && let Some(tls) = &file.tls
     {
-        findings.push(unreadable(subject, Check::Certificates, &tls.key).unwrap_or_else(|| {
-            match check_agent_file(file, now) {
-                Ok(()) => expiry(&tls.certificate, Some(&tls.trusted)),
-                Err(error) => {
-                    Finding::problem(Check::Certificates, ErrorChain(&error).to_string(), RENEW)
-                }
+        let known = unreadable(subject, Check::Certificates, &tls.key);
+        let known = known.or_else(|| awaits_agent(subject, &tls.certificate));
+        findings.push(known.unwrap_or_else(|| match check_agent_file(file, now) {
+            Ok(()) => expiry(&tls.certificate, Some(&tls.trusted)),
+            Err(error) => {
+                Finding::problem(Check::Certificates, ErrorChain(&error).to_string(), RENEW)
             }
         }));
     }
@@ -105,8 +109,14 @@ fn leaves(subject: &Subject) -> Vec<Finding> {
         // The nodes' user may be able to read the first two keys, but not the manager's.
         let managers = node.environment.get(MANAGER_SHOWS[1]).map(Path::new);
         let mut keys = ["key-file", "peer-key-file"].into_iter().filter_map(file).chain(managers);
+        let shown = node.environment.get(MANAGER_SHOWS[0]).map(Path::new);
+        let certificates =
+            ["cert-file", "peer-cert-file"].into_iter().filter_map(file).chain(shown);
+        let expired = Vec::from_iter(certificates.filter_map(|it| awaits_agent(subject, it)));
         if let Some(finding) = keys.find_map(|key| unreadable(subject, Check::Certificates, key)) {
             findings.push(finding);
+        } else if !expired.is_empty() {
+            findings.extend(expired);
         } else if let Err(error) = host::check_certificates(&spec, node, now) {
             let faults = error.faults.into_iter();
             findings

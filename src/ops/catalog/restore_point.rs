@@ -10,7 +10,7 @@ use base::{Clock, SystemClock};
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
 pub use self::refusal::fault_lines;
-use self::refusal::{FIND_REVISION, refuse, refuse_time};
+use self::refusal::{find_revision, refuse, refuse_time};
 use crate::{
     catalog::{discover::ClusterBackups, history, jobs},
     outcome::{Failure, USAGE},
@@ -27,6 +27,25 @@ pub struct RestorePointSelector {
     pub revision: Option<i64>,
     /// Without an option: accept the latest restorable state even if later ones were recorded.
     pub accepts_loss: bool,
+    pub options: OptionNames,
+}
+
+/// The options that a message may suggest for selecting another state.
+#[derive(Debug, Clone, Copy)]
+pub struct OptionNames {
+    pub id: &'static str,
+    pub revision: &'static str,
+}
+
+impl OptionNames {
+    /// For a command that always uses the latest state.
+    pub(crate) const OF_RESTORE: Self = Self { id: "restore --id", revision: "restore --revision" };
+}
+
+impl Default for OptionNames {
+    fn default() -> Self {
+        Self { id: "--id", revision: "--revision" }
+    }
 }
 
 impl RestorePointSelector {
@@ -135,16 +154,17 @@ pub(crate) fn choose<'a>(
     request: PointRequest<'_>,
 ) -> Result<RestorePoint<'a>, Failure> {
     let (catalog, selector) = (&backups.catalog, request.selector);
+    let options = selector.options;
     let point = match (&selector.id, selector.at, selector.revision) {
-        (Some(name), ..) => by_name(backups, name),
+        (Some(name), ..) => by_name(backups, name, options),
         _ if catalog.sources().len() > 1 && jobs::are_unmanaged(catalog.sources()) => {
             among_jobs(catalog, request)
         }
         (_, Some(at), _) => by_time(backups, at, request),
         (.., Some(revision)) => {
             let epoch = catalog.epoch_of(revision).filter(|_| !catalog.routes().is_empty());
-            let epoch = epoch.ok_or_else(|| nothing(catalog))?;
-            exactly(catalog, BackupId { epoch, revision, at_s: 0 }, None)
+            let epoch = epoch.ok_or_else(|| nothing(catalog, options))?;
+            exactly(catalog, BackupId { epoch, revision, at_s: 0 }, None, options)
         }
         _ => latest(catalog, request),
     };
@@ -163,7 +183,11 @@ pub fn missing_key(catalog: &Catalog) -> Option<Failure> {
     Some(Failure::new(USAGE, format!("{fault}. {KEY_ADVICE}")))
 }
 
-fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'a>, Failure> {
+fn by_name<'a>(
+    backups: &'a ClusterBackups,
+    name: &str,
+    options: OptionNames,
+) -> Result<RestorePoint<'a>, Failure> {
     let catalog = &backups.catalog;
     let id = backup::find(catalog.listed_backups().map(|backup| backup.id), name);
     let id = id.map_err(|why| {
@@ -171,7 +195,7 @@ fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'
             backup::find(source.inventory.backups.iter().map(|backup| backup.id), name).is_ok()
         };
         let Some(other) = backups.of_other_clusters.iter().find(is_there) else {
-            return with_hint(&why.to_string());
+            return with_hint(options, &why.to_string());
         };
         let directory = other.store.directory_name();
         Failure::new(
@@ -183,7 +207,12 @@ fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'
         let mut copies = catalog.listed_backups().filter(|backup| backup.id == id);
         let damage = copies.find_map(|copy| copy.manifest.as_ref().err());
         let damage = damage.map(|why| format!(": {why}")).unwrap_or_default();
-        return Err(refuse(catalog, format!("backup {id} has no usable copy{damage}"), id));
+        return Err(refuse(
+            catalog,
+            options,
+            format!("backup {id} has no usable copy{damage}"),
+            id,
+        ));
     };
     Ok(RestorePoint::new(catalog, route, None))
 }
@@ -193,24 +222,24 @@ fn among_jobs<'a>(
     catalog: &'a Catalog,
     request: PointRequest<'_>,
 ) -> Result<RestorePoint<'a>, Failure> {
-    let selector = request.selector;
+    let (selector, options) = (request.selector, request.selector.options);
     if selector.at.is_some() && request.time == TimeRule::Exact {
-        return Err(with_hint("the state between two backups is not known exactly"));
+        return Err(with_hint(options, "the state between two backups is not known exactly"));
     }
     let is_wanted = |id: &BackupId| {
         selector.revision.is_none_or(|it| it == id.revision)
             && selector.at.is_none_or(|at| id.taken() <= at)
     };
     let last = catalog.recorded_states().filter(is_wanted).max_by_key(|id| history::by_time(*id));
-    let last = last.ok_or_else(|| with_hint("no backup has that state"))?;
+    let last = last.ok_or_else(|| with_hint(options, "no backup has that state"))?;
     let mut routes = catalog.routes();
     routes.retain(|it| is_wanted(&it.state));
     if !selector.accepts_loss && routes.iter().all(|it| it.state.revision != last.revision) {
-        return Err(refuse(catalog, format!("backup {last} has no usable copy"), last));
+        return Err(refuse(catalog, options, format!("backup {last} has no usable copy"), last));
     }
     routes.retain(|it| it.is_verified || !request.needs_verified || !selector.is_latest());
     let route = routes.into_iter().max_by_key(|it| history::by_time(it.state));
-    let route = route.ok_or_else(|| with_hint("no intact, verified backup was found"))?;
+    let route = route.ok_or_else(|| with_hint(options, "no intact, verified backup was found"))?;
     let note = (route.state != last)
         .then(|| format!("a later backup, {last}, is damaged or not verified"));
     Ok(RestorePoint::new(catalog, route, note))
@@ -220,6 +249,7 @@ fn exactly(
     catalog: &Catalog,
     state: BackupId,
     note: Option<String>,
+    options: OptionNames,
 ) -> Result<RestorePoint<'_>, Failure> {
     let BackupId { epoch, revision, .. } = state;
     if let Some(route) = catalog.route_to(epoch, revision) {
@@ -237,7 +267,7 @@ fn exactly(
             format!("no intact backup of epoch {epoch} has that revision or an earlier one")
         }
     };
-    Err(refuse(catalog, format!("revision {revision} cannot be reached: {cause}"), state))
+    Err(refuse(catalog, options, format!("revision {revision} cannot be reached: {cause}"), state))
 }
 
 fn by_time<'a>(
@@ -246,18 +276,20 @@ fn by_time<'a>(
     request: PointRequest<'_>,
 ) -> Result<RestorePoint<'a>, Failure> {
     let (catalog, time) = (&backups.catalog, humantime::format_rfc3339_seconds);
+    let options = request.selector.options;
     if at > request.now {
         let text =
             format!("{} is in the future; the current time is {}", time(at), time(request.now));
         return Err(Failure::new(USAGE, text));
     }
     let moment = catalog.state_at(base::unix_ms(at));
-    let moment = moment.map_err(|error| refuse_time(catalog, at, &error))?;
+    let moment = moment.map_err(|error| refuse_time(catalog, options, at, &error))?;
     let (state, revision) = (moment.state, moment.state.revision);
     if let Some(warning) = backups.clock_warnings.first().filter(|_| moment.clocks < 2) {
         let reason = format!(
-            "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}. {FIND_REVISION}",
-            time(at)
+            "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}. {}",
+            time(at),
+            find_revision(options)
         );
         return Err(Failure::new(USAGE, reason));
     }
@@ -271,15 +303,15 @@ fn by_time<'a>(
                 "the state at {} is not known exactly: the cluster may have been recovered or restored by then",
                 time(at)
             );
-            return Err(refuse(catalog, reason, state));
+            return Err(refuse(catalog, options, reason, state));
         }
         Certainty::LastBackup
             if backups.keep_deltas.is_some_and(|keep| at + keep > request.now) =>
         {
-            return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
+            return Err(refuse_time(catalog, options, at, &TimeError::Gap(state)));
         }
         _ if request.time == TimeRule::Exact => {
-            return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
+            return Err(refuse_time(catalog, options, at, &TimeError::Gap(state)));
         }
         Certainty::LastRecorded | Certainty::LastOfEpoch => Some(format!(
             "Revision {revision} is the last one recorded in its epoch. Any later writes are not included."
@@ -289,7 +321,7 @@ fn by_time<'a>(
             time(state.taken())
         )),
     };
-    let mut point = exactly(catalog, state, note)?;
+    let mut point = exactly(catalog, state, note, options)?;
     if let Some(route) = catalog.route_with_v2_keys_of(point.route(), base::unix_ms(at)) {
         point = RestorePoint::new(catalog, route, point.note);
     }
@@ -302,8 +334,9 @@ fn latest<'a>(
 ) -> Result<RestorePoint<'a>, Failure> {
     let position = |state: BackupId| (state.epoch, state.revision);
     let rank = |route: &Route<'_>| (position(route.state), route.is_verified, route.manifest.id);
-    let routes = catalog.routes();
-    let furthest = routes.iter().copied().max_by_key(rank).ok_or_else(|| nothing(catalog))?;
+    let (routes, options) = (catalog.routes(), request.selector.options);
+    let furthest =
+        routes.iter().copied().max_by_key(rank).ok_or_else(|| nothing(catalog, options))?;
     let mut note = None;
     if let Some(last) =
         catalog.last_recorded().filter(|it| position(*it) > position(furthest.state))
@@ -313,7 +346,7 @@ fn latest<'a>(
             last.revision, last.epoch, furthest.state.revision
         );
         if !request.selector.accepts_loss {
-            return Err(refuse(catalog, reason, last));
+            return Err(refuse(catalog, options, reason, last));
         }
         note = Some(format!("warning: {reason}"));
     }
@@ -322,21 +355,22 @@ fn latest<'a>(
     let route = route.ok_or_else(|| {
         let reason = "no intact, verified backup was found";
         if catalog.faults().is_empty() {
-            return with_hint(reason);
+            return with_hint(options, reason);
         }
-        refuse(catalog, reason.to_owned(), furthest.state)
+        refuse(catalog, options, reason.to_owned(), furthest.state)
     })?;
     if position(furthest.state) > position(route.state) {
         let (newer, revision) = (furthest.manifest.id, furthest.state.revision);
         let later = format!(
-            "a later backup, {newer}, is not verified; pass `--revision {revision}` to use it anyway"
+            "a later backup, {newer}, is not verified; `{} {revision}` uses it anyway",
+            options.revision
         );
         note = Some(note.map_or_else(|| later.clone(), |note| format!("{note}\n{later}")));
     }
     Ok(RestorePoint::new(catalog, route, note))
 }
 
-fn nothing(catalog: &Catalog) -> Failure {
+fn nothing(catalog: &Catalog, options: OptionNames) -> Failure {
     if catalog.listed_backups().next().is_none() {
         return Failure::new(USAGE, "no backups found; use `--from` to search another location");
     }
@@ -345,11 +379,14 @@ fn nothing(catalog: &Catalog) -> Failure {
     } else {
         "no backup could be read"
     };
-    refuse(catalog, reason.to_owned(), BackupId { epoch: 0, revision: 0, at_s: 0 })
+    refuse(catalog, options, reason.to_owned(), BackupId { epoch: 0, revision: 0, at_s: 0 })
 }
 
-fn with_hint(why: &str) -> Failure {
-    Failure::new(USAGE, format!("{why}; pass a name from `etcd-manager backup list` to `--id`"))
+fn with_hint(options: OptionNames, why: &str) -> Failure {
+    Failure::new(
+        USAGE,
+        format!("{why}; pass a name from `etcd-manager backup list` to `{}`", options.id),
+    )
 }
 
 #[cfg(test)]

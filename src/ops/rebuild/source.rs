@@ -19,7 +19,8 @@ use crate::{
         discover::{ClusterBackups, catalog_of},
         jobs,
         restore_point::{
-            PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose_and_read,
+            OptionNames, PointRequest, RestorePoint, RestorePointSelector, TimeRule,
+            choose_and_read,
         },
     },
     environment::Environment,
@@ -295,7 +296,8 @@ impl RebuildSource {
         read: impl Fn(&RestorePoint<'_>) -> io::Result<()>,
     ) -> Result<RestorePoint<'_>, Failure> {
         self.require_intact_backup()?;
-        let selector = &RestorePointSelector::default();
+        let options = OptionNames::OF_RESTORE;
+        let selector = &RestorePointSelector { options, ..RestorePointSelector::default() };
         let needs_verified = self.backups.catalog.listed_backups().any(|it| it.verified.is_some());
         let request = PointRequest { selector, needs_verified, time: TimeRule::LastKnown, now };
         let (mut point, ()) = choose_and_read(&self.backups, request, |point| Ok(read(point)?))?;

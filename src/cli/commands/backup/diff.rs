@@ -16,7 +16,7 @@ use ops::{
         key_text::{Prefix, escape},
         net_change::{self, NetChange},
         read_keys::{self, ExactState},
-        restore_point::{RestorePointSelector, moment},
+        restore_point::{OptionNames, RestorePointSelector, moment},
     },
     connect,
     environment::Environment,
@@ -236,7 +236,8 @@ impl<'a> Comparison<'a> {
         let locate = |option, point: Option<Point>| {
             let selector = point
                 .map_or_else(RestorePointSelector::latest_restorable, |point| point.selection(now));
-            read_keys::locate(cluster_backups, &selector, now)
+            let options = OptionNames { id: option, revision: option };
+            read_keys::locate(cluster_backups, &RestorePointSelector { options, ..selector }, now)
                 .map_err(|it| if point.is_some() { for_option(option, it) } else { it })
         };
         let [late_since, late_until] = [arguments.since, arguments.until]
@@ -368,10 +369,8 @@ fn earliest_after(cluster_backups: &ClusterBackups, at: SystemTime) -> Option<Po
     backups.min().filter(|id| at < id.taken()).map(Point::Backup)
 }
 
-/// Selection errors suggest options of `restore`. Here, one option takes all of their values.
 fn for_option(option: &str, mut failure: Failure) -> Failure {
-    let text = failure.text.replace("--id", option).replace("--revision", option);
-    failure.text = format!("{option}: {text}");
+    failure.text = format!("{option}: {}", failure.text);
     failure
 }
 
