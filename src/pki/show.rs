@@ -49,10 +49,34 @@ pub struct ListedCertificate {
     pub expires: Option<String>,
     /// Whole days; negative once it has expired.
     pub days_left: Option<i64>,
-    /// `good`, `expiring`, `expired`, `unusable`, `revoked` or `orphaned`.
-    pub state: &'static str,
+    pub state: CertificateState,
     /// The problem and its fix.
     pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(into = "&str")]
+pub enum CertificateState {
+    Good,
+    Expiring,
+    Expired,
+    Unusable,
+    Revoked,
+    /// It is valid, but its user has been removed.
+    Orphaned,
+}
+
+impl From<CertificateState> for &'static str {
+    fn from(state: CertificateState) -> Self {
+        match state {
+            CertificateState::Good => "good",
+            CertificateState::Expiring => "expiring",
+            CertificateState::Expired => "expired",
+            CertificateState::Unusable => "unusable",
+            CertificateState::Revoked => "revoked",
+            CertificateState::Orphaned => "orphaned",
+        }
+    }
 }
 
 impl Store {
@@ -102,7 +126,7 @@ impl Store {
                 let serial = base::hex(&certificate.serial);
                 elsewhere.retain(|it| it.serial != serial);
                 if ledger.is_revoked(&certificate) {
-                    (listed.state, listed.problem) = ("revoked", None);
+                    (listed.state, listed.problem) = (CertificateState::Revoked, None);
                 }
             }
         }
@@ -164,13 +188,13 @@ impl Store {
             self.is_due(file, certificate)
         };
         let state = if self.now > certificate.not_after {
-            "expired"
+            CertificateState::Expired
         } else if problem.is_some() {
-            "unusable"
+            CertificateState::Unusable
         } else if is_due {
-            "expiring"
+            CertificateState::Expiring
         } else {
-            "good"
+            CertificateState::Good
         };
         let problem = problem.or_else(|| outdated(certificate));
         ListedCertificate {
@@ -193,7 +217,7 @@ impl Store {
             names: Vec::new(),
             expires: None,
             days_left: None,
-            state: "unusable",
+            state: CertificateState::Unusable,
             problem: Some(problem.to_owned()),
         }
     }

@@ -17,6 +17,7 @@ use tls::{Role, authority};
 use crate::{
     issue::{IssueResult, IssuedFile},
     rotate::RotationPhase,
+    show::CertificateState,
     store::*,
 };
 
@@ -48,13 +49,13 @@ impl Fixture {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    fn states(&self) -> Vec<(String, &'static str)> {
+    fn states(&self) -> Vec<(String, CertificateState)> {
         let shown = self.open().show().unwrap();
         shown.certificates.into_iter().map(|it| (it.file, it.state)).collect()
     }
 
     fn is_all_good(&self) -> bool {
-        self.states().iter().all(|(_, state)| *state == "good")
+        self.states().iter().all(|(_, state)| *state == CertificateState::Good)
     }
 
     fn spec(&self, more: &str) -> ClusterSpec {
@@ -139,7 +140,15 @@ fn only_expiring_certificates_are_renewed() {
     let dirs = store.dirs_of(&done).into_iter().map(|fixture| (fixture.name, fixture.is_host));
     let distributed = [("10.0.0.2".to_owned(), true), ("bob".to_owned(), false)];
     assert_eq!(dirs.collect::<Vec<_>>(), distributed);
-    let good = || store.show().unwrap().certificates.iter().filter(|it| it.state == "good").count();
+    let good = || {
+        store
+            .show()
+            .unwrap()
+            .certificates
+            .iter()
+            .filter(|it| it.state == CertificateState::Good)
+            .count()
+    };
     assert_eq!(good(), 11, "{:?}", store.show());
     let server = authority::inspect(&fixture.path("hosts/10.0.0.2/server.pem")).unwrap();
     assert!(server[0].dns.contains(&"db.example".to_owned()), "its names are kept");
@@ -239,7 +248,10 @@ fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
     store.now += 2 * day;
     assert!(expired_ca(&store.authority_file(), store.now).is_some());
     let shown = store.show().unwrap().certificates;
-    assert_eq!(shown.iter().map(|it| it.state).collect::<Vec<_>>(), ["expired", "unusable"]);
+    assert_eq!(
+        shown.iter().map(|it| it.state).collect::<Vec<_>>(),
+        [CertificateState::Expired, CertificateState::Unusable]
+    );
     let problem = shown[1].problem.as_ref().unwrap();
     assert!(problem.contains("has expired") && problem.contains("for the CA"), "{problem}");
     assert!(problem.contains("replace that CA"), "{problem}");
@@ -247,7 +259,7 @@ fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
         store.rotate(phase, true).unwrap();
     }
     let shown = store.show().unwrap().certificates;
-    assert!(shown.iter().all(|it| it.state == "good"), "{shown:?}");
+    assert!(shown.iter().all(|it| it.state == CertificateState::Good), "{shown:?}");
 }
 
 fn signed(file: &Path, authority: &str) -> bool {
@@ -305,10 +317,10 @@ fn certificates_that_cannot_be_used_are_shown_with_the_reason() {
     .unwrap();
     let shown = store.show().unwrap();
     let of = |file: &str| shown.certificates.iter().find(|it| it.file == file).unwrap();
-    assert_eq!(of("people/bob/client.pem").state, "expiring");
+    assert_eq!(of("people/bob/client.pem").state, CertificateState::Expiring);
     assert_eq!(of("people/bob/client.pem").days_left, Some(0));
     let ann = of("people/ann/client.pem");
-    assert_eq!((ann.state, ann.role.as_str()), ("unusable", "operator"));
+    assert_eq!((ann.state, ann.role.as_str()), (CertificateState::Unusable, "operator"));
     assert!(ann.problem.as_ref().unwrap().contains("does not match"), "{ann:?}");
 }
 

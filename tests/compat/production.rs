@@ -137,7 +137,7 @@ fn the_pki_directory_lists_every_certificate_and_its_ca_still_issues() {
         let listed: Vec<_> = shown
             .certificates
             .iter()
-            .map(|it| format!("{} {} {}", it.file, it.role, it.state))
+            .map(|it| format!("{} {} {}", it.file, it.role, <&str>::from(it.state)))
             .collect();
         let expected = [
             "ca/ca.pem authority good",

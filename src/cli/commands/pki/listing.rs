@@ -9,7 +9,7 @@ use ops::{
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
-use pki::show::CertificateListing;
+use pki::show::{CertificateListing, CertificateState};
 
 use super::orphans;
 use crate::{
@@ -54,7 +54,10 @@ pub(super) async fn run(
         Output::Text => ui.print(&table(&shown)),
     }
     store.expired_elsewhere().iter().for_each(|it| ui.error(it));
-    let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
+    let bad = shown
+        .certificates
+        .iter()
+        .filter(|it| [CertificateState::Expired, CertificateState::Unusable].contains(&it.state));
     match bad.count() {
         0 if shown.certificates.is_empty() => Err(none()),
         0 => Ok(Outcome::Done),
@@ -67,7 +70,14 @@ fn table(shown: &CertificateListing) -> String {
     rows.extend(shown.certificates.iter().map(|it| {
         let days = it.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
         let names = if it.names.is_empty() { "-".to_owned() } else { it.names.join(",") };
-        vec![it.file.clone(), it.subject.clone(), it.role.clone(), names, days, it.state.to_owned()]
+        vec![
+            it.file.clone(),
+            it.subject.clone(),
+            it.role.clone(),
+            names,
+            days,
+            <&str>::from(it.state).to_owned(),
+        ]
     }));
     let mut text = base::table(&rows);
     if !shown.elsewhere.is_empty() {
@@ -86,10 +96,12 @@ fn table(shown: &CertificateListing) -> String {
     for it in &shown.certificates {
         let message = match (it.state, &it.problem, &it.expires) {
             (_, Some(problem), _) => problem.clone(),
-            ("expiring", _, Some(expires)) if ["authority", "issuer"].contains(&&*it.role) => {
+            (CertificateState::Expiring, _, Some(expires))
+                if ["authority", "issuer"].contains(&&*it.role) =>
+            {
                 format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
             }
-            ("expiring", _, Some(expires)) => {
+            (CertificateState::Expiring, _, Some(expires)) => {
                 format!(
                     "expires {expires}; renew it with `etcd-manager pki issue --renew --expiring`"
                 )

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use pki::{
-    show::{CertificateListing, ListedCertificate},
+    show::{CertificateListing, CertificateState, ListedCertificate},
     store::Store,
 };
 
@@ -40,7 +40,7 @@ fn check(
     } else {
         format!("`etcd-manager pki revoke {user}` requires `renew = true` under [tls]")
     };
-    listed.state = "orphaned";
+    listed.state = CertificateState::Orphaned;
     listed.problem = Some(format!(
         "the {source} has no user {user}, but this certificate is not revoked. {remedy}"
     ));
@@ -50,7 +50,8 @@ fn check(
 fn user_of(listed: &ListedCertificate, has: impl Fn(&Path) -> bool) -> Option<String> {
     let holder = Path::new(&listed.file).parent()?;
     let name = holder.file_name()?.to_str()?;
-    let is_valid = listed.role == "client" && ["good", "expiring"].contains(&listed.state);
+    let is_valid = listed.role == "client"
+        && [CertificateState::Good, CertificateState::Expiring].contains(&listed.state);
     let is_added = [VARIABLES_FILE, REMOVED_FILE].iter().any(|file| has(&holder.join(file)));
     (is_valid && is_added).then(|| name.to_owned())
 }
@@ -64,11 +65,11 @@ mod tests {
         let files = ["kept/etcdctl.env", "gone/etcdctl.env", "unrevoked/user-removed"];
         let has = |path: &Path| files.iter().any(|file| path.ends_with(file));
         for (name, state, expected) in [
-            ("kept", "good", "good"),
-            ("gone", "good", "orphaned"),
-            ("gone", "revoked", "revoked"),
-            ("unrevoked", "good", "orphaned"),
-            ("from-pki-issue", "good", "good"),
+            ("kept", CertificateState::Good, CertificateState::Good),
+            ("gone", CertificateState::Good, CertificateState::Orphaned),
+            ("gone", CertificateState::Revoked, CertificateState::Revoked),
+            ("unrevoked", CertificateState::Good, CertificateState::Orphaned),
+            ("from-pki-issue", CertificateState::Good, CertificateState::Good),
         ] {
             let mut listed = ListedCertificate {
                 file: format!("{name}/client.pem"),
