@@ -426,10 +426,7 @@ async fn rotate_offline(
     let found = rotate.location.find()?;
     let store = found.open(environment)?;
     store.check_offline_rotation()?;
-    if pki::store::is_keyless(&store.dir) {
-        let text = "an offline phase needs the CA's key on disk, because no agent can store a new one\nRun `etcd-manager init NAME --from URL --offline-key FILE` in an empty directory, and continue there";
-        return Err(Failure::new(REFUSED, text));
-    }
+    let in_memory = online::spec_for_key_in_memory(&store, found.spec.as_ref())?;
     let (phase, next) = match step {
         Step::Trust => (
             RotationPhase::Trust,
@@ -446,6 +443,10 @@ async fn rotate_offline(
         ),
     };
     let written = store.rotate(phase, rotate.distributed)?;
+    if let Some(spec) = in_memory {
+        send::keep_for_later(&store, spec)?;
+        found.own_certificate().iter().try_for_each(|it| it.update(&store))?;
+    }
     for file in &written {
         ui.line(&format!("written  {}", file.display()));
     }

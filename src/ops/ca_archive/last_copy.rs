@@ -1,5 +1,6 @@
 //! The encrypted archive as this directory last fetched or stored it. With the offline key, it stands
-//! in for the agents during a rebuild, after a change of addresses, or if a certificate has expired.
+//! in for the agents during a rebuild, after a change of addresses, or if a certificate has expired. After
+//! an offline rotation, it is the only copy of the new CA until the agents have stored that.
 
 use std::{io, path::Path};
 

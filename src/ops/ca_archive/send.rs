@@ -190,6 +190,15 @@ pub async fn send_from(
     Ok(())
 }
 
+/// Encrypts the archive into its directory, for a CA that was replaced while no agent can be reached.
+/// The next [`send`] that reaches one stores it.
+pub fn keep_for_later(store: &Store, spec: &ClusterSpec) -> Result<(), Failure> {
+    let recipients = spec.backup.as_ref().map_or(&[][..], |backup| &backup.recipients);
+    let hosts_keys = hosts_keyring(&*store.disk, &store.dir, spec)?;
+    let encrypted = CaArchive::collect(store, spec)?.encrypt(recipients, &hosts_keys)?;
+    last_copy::write(&*store.disk, &store.dir, &encrypted)
+}
+
 /// Returns the stored archive, and the CA bundle that the agent trusts.
 pub(super) async fn fetch(
     agent: &mut AgentClient<Channel>,

@@ -59,7 +59,7 @@ pub async fn unlock(
             "the stored CA is missing from this directory\nRun `etcd-manager init --from` again";
         last_copy::read(disk, pki).ok_or_else(|| Failure::new(REFUSED, text))?
     } else {
-        match fetch(spec, agent_options).await {
+        match fetch(spec, agent_options, last_copy::read(disk, pki)).await {
             Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(environment.clone()),
             Err(Failure { code: NO_AGENT, text, .. }) => {
                 let missing = || Failure::new(NO_AGENT, text + &from_backups(spec, key_file));
@@ -88,10 +88,18 @@ pub async fn unlock(
     Ok(Environment { disk: archive.unlock_in(&store, &stored, hosts)?, ..environment.clone() })
 }
 
-async fn fetch(spec: &ClusterSpec, agent_options: &AgentOptions) -> Result<EncryptedCa, Failure> {
+/// Prefers `own` if the agents trust its CA instead of the one that they store, as after an offline rotation.
+async fn fetch(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+    own: Option<EncryptedCa>,
+) -> Result<EncryptedCa, Failure> {
     let mut agent = connect::require_agent(spec, agent_options).await?;
     let fetched = send::fetch(&mut agent).await;
-    let (stored, _) = fetched.map_err(|error| Failure::new(REFUSED, error.to_string()))?;
+    let (stored, bundle) = fetched.map_err(|error| Failure::new(REFUSED, error.to_string()))?;
+    let is_trusted = |it: &EncryptedCa| fingerprints(&bundle).contains(&it.fingerprint);
+    let stored =
+        stored.map(|it| own.filter(|own| is_trusted(own) && !is_trusted(&it)).unwrap_or(it));
     stored.filter(|_| send::is_enabled(spec)).ok_or_else(|| {
         let text = "the cluster does not store its CA\nRun `etcd-manager backup setup` in the directory that has pki/ca/ca-key.pem";
         Failure::new(REFUSED, text)

@@ -42,15 +42,18 @@ pub(crate) fn take_up(
     let name = own.as_ref().map_or(OPERATOR, |own| &own.name);
     let mut context =
         Context { ssh: old.and_then(|it| it.ssh.clone()), ..context_of(spec, &store.dir, name) };
+    // An expired CA is recovered only to be replaced, which issues the certificate.
+    let can_sign = pki::store::expired_ca(&store.authority_file(), store.now).is_none();
     if let Some((old, own)) = old.zip(own.as_ref())
         && old.pki.as_ref().is_none_or(|pki| !own.file().starts_with(pki))
     {
         (context.cert, context.key, context.cacert) =
             (old.cert.clone(), old.key.clone(), old.cacert.clone());
-    } else if OwnCertificate::of(context.credentials()).is_none() {
+    } else if can_sign && OwnCertificate::of(context.credentials()).is_none() {
         store.issue(&operator(name, true))?;
     }
-    OwnCertificate::of(context.credentials()).iter().try_for_each(|own| own.update(store))?;
+    let current = OwnCertificate::of(context.credentials()).filter(|_| can_sign);
+    current.iter().try_for_each(|own| own.update(store))?;
     let file = context.cert.clone().unwrap_or_default();
     context::change(|contexts| {
         contexts.all.retain(|it| it.name != context.name);

@@ -55,7 +55,7 @@ pub(super) async fn run(
             if is_keyless(&recovered.pki) { "the CA's records" } else { "the CA and its records" };
         report(true, &recovered.pki.join(AUTHORITY), what);
         let modified = certificate.as_deref().and_then(|it| it.metadata().ok()?.modified().ok());
-        report(modified.is_none_or(|at| at >= started), dir, "your credentials");
+        modified.iter().for_each(|at| report(*at >= started, dir, "your credentials"));
         connect::context::path().iter().for_each(|path| report(true, path, "your contexts"));
     }
     ui.print(&base::table(&rows));

@@ -44,6 +44,20 @@ pub(crate) struct Rotation<'a> {
     pub(crate) ui: &'a mut Ui,
 }
 
+/// The spec that says to whom a new CA is encrypted, or `None` if its key stays on disk.
+pub(super) fn spec_for_key_in_memory<'a>(
+    store: &Store,
+    spec: Option<&'a ClusterSpec>,
+) -> Result<Option<&'a ClusterSpec>, Failure> {
+    if !is_keyless(&store.dir) {
+        return Ok(None);
+    }
+    store.authority()?;
+    let text = "the new CA could not be stored, because the spec file lacks `include-ca`";
+    let spec = spec.filter(|it| send::is_enabled(it));
+    spec.map(Some).ok_or_else(|| Failure::new(REFUSED, text))
+}
+
 impl Rotation<'_> {
     pub(crate) async fn run(&mut self) -> Result<Outcome, Failure> {
         for host in &self.agents.hosts {
@@ -63,10 +77,7 @@ impl Rotation<'_> {
         let store = self.store;
         // Fails before any change if the CA's key is not available.
         store.authority()?;
-        if self.spec.is_none() && is_keyless(&store.dir) {
-            let text = "the new CA could not be stored, because the spec file lacks `include-ca`";
-            return Err(Failure::new(REFUSED, text));
-        }
+        spec_for_key_in_memory(store, self.spec)?;
         records::exchange(self.agents, store).await?;
         store.archive_revoked()?;
         if store.state()? != RotationState::Reissuing {

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::harness::{hosts::OPERATOR, mount::SmallDisk};
 
-const ANN: &str = "cd ann && export HOME=$PWD/../ann-home";
-const KEY: &str = "--offline-key ../offline.key";
+pub(super) const ANN: &str = "cd ann && export HOME=$PWD/../ann-home";
+pub(super) const KEY: &str = "--offline-key ../offline.key";
 
 #[test]
 fn git_adds_only_the_spec_and_doctor_finds_a_tracked_key() -> Result<()> {
