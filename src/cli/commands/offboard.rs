@@ -88,16 +88,22 @@ pub(crate) async fn run(
     if is_new {
         Box::pin(people::check_known(&job)).await?;
     }
-    let result = Box::pin(advance(&mut job, &mut record)).await;
-    result.map_err(|Failure { code, text, .. }| {
-        Failure::new(code, format!("{text}\n\n{}", stops::resume(&job, &record, code == HELD)))
+    let resumable = |job: &Job<'_>, record: &Offboarding, failure: Failure, is_stop: bool| {
+        let text = format!("{}\n\n{}", failure.text, stops::resume(job, record, is_stop));
+        Failure::new(failure.code, text)
+    };
+    // An interruption here is no stop: the operator has not seen what `--done` would confirm.
+    Box::pin(begin(&mut job, &record)).await.map_err(|it| resumable(&job, &record, it, false))?;
+    Box::pin(advance(&mut job, &mut record)).await.map_err(|failure| {
+        let is_stop = failure.code == HELD;
+        resumable(&job, &record, failure, is_stop)
     })?;
     job.ui.line(&stops::summary(&record));
     Ok(Outcome::Done)
 }
 
-/// Runs the stages until one needs the operator, which is a failure with the status [`HELD`].
-async fn advance(job: &mut Job<'_>, record: &mut Offboarding) -> Result<(), Failure> {
+/// Records the run, and ends the person's access to the cluster.
+async fn begin(job: &mut Job<'_>, record: &Offboarding) -> Result<(), Failure> {
     let (pki, disk) = (job.found()?.dir, &*job.environment.disk);
     if record.stage != Stage::Finished {
         record.save(&pki, disk)?;
@@ -106,6 +112,12 @@ async fn advance(job: &mut Job<'_>, record: &mut Offboarding) -> Result<(), Fail
     if record.stage <= Stage::Retire {
         Box::pin(people::remove(job)).await?;
     }
+    Ok(())
+}
+
+/// Runs the stages until one needs the operator, which is a failure with the status [`HELD`].
+async fn advance(job: &mut Job<'_>, record: &mut Offboarding) -> Result<(), Failure> {
+    let (pki, disk) = (job.found()?.dir, &*job.environment.disk);
     loop {
         let mut next = record.stage.next();
         match record.stage {
