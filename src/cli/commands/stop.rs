@@ -7,7 +7,7 @@ use host::remote_hosts;
 use ops::{
     connect::{self, offline, options::AgentOptions},
     environment::Environment,
-    outcome::{Failure, Outcome},
+    outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
 use tonic::transport::Channel;
@@ -84,14 +84,29 @@ pub(crate) async fn run(
         ui.line("nothing is running");
         return Ok(Outcome::Done);
     };
+    let hello = if stop.ends_agent() {
+        Some(agent.hello(HelloRequest {}).await?.into_inner())
+    } else {
+        None
+    };
+    let remote =
+        hello.as_ref().map(|it| &it.host).filter(|it| !it.is_empty() && !host::is_local(it));
+    if let Some(host) = remote.filter(|_| stop.with_agent) {
+        let text = format!(
+            "nothing was stopped: the agent that answers is on {host}, not on this machine\nRun the command on the host whose agent should stop, or omit --with-agent"
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
     confirm::before_stop(&mut agent, &stop.nodes, ui).await?;
     let request = StopRequest { nodes: stop.nodes.clone(), timeout_ms: base::millis(stop.timeout) };
     let lines = agent.stop(request).await?.into_inner();
     let outcome = ui.follow(lines, stop.output).await?;
-    if stop.ends_agent() && outcome.code() == 0 {
-        let pid = agent.hello(HelloRequest {}).await?.into_inner().pid;
+    if let Some(hello) = hello.as_ref().filter(|_| outcome.code() == 0) {
         agent.shutdown(ShutdownRequest {}).await?;
-        connect::await_gone(pid).await?;
+        match remote {
+            Some(host) => ui.note(&format!("the agent on {host} was told to exit")),
+            None => connect::await_gone(hello.pid).await?,
+        }
     }
     Ok(outcome)
 }
