@@ -63,7 +63,10 @@ fn preview(report: &StatusReport, compact: bool, ui: &mut Ui) -> Result<Outcome,
         !it.is_learner() && (it.is_healthy() || host::reports_full_quota(&it.errors))
     };
     let unfit = report.members.iter().find(|it| !is_fit(it));
-    let unfit = unfit.map(|it| format!("{} is not a healthy voter", it.name));
+    let unfit = unfit.map(|it| {
+        let discard = if compact { "discard the history, and " } else { "" };
+        format!("{} is not a healthy voter. Before it fails, the command may still {discard}defragment other members", it.name)
+    });
     ops::dry_run::check(report, report.obstacle_to_defragment().or(unfit))?;
     ui.line("Nothing was changed. Before each member's turn, the agents check that its disk has space for a copy of the data in use.");
     Ok(Outcome::Done)
