@@ -80,6 +80,12 @@ impl HostFiles {
         secrets(spec).into_iter().map(Path::to_owned).chain(self.attachments(disk, spec)).collect()
     }
 
+    /// Writes the copies that `memory` has decrypted to the real disk.
+    pub fn save(&self, memory: &dyn Disk, spec: &ClusterSpec) -> Result<(), FileError> {
+        let files = self.read_all(memory, spec)?;
+        files.iter().try_for_each(|(path, content)| self.write(&disk::RealDisk, path, content))
+    }
+
     /// The hosts' files that have a copy.
     pub(crate) fn read_all(
         &self,

@@ -156,7 +156,10 @@ original() {
     cp -r "$home/pki" "$work/pki"
     expect 0 pki revoke old
     members=$(ctl member list)
-    expect 0 eject --ssh root --confirm prod
+    expect 5 stop n1 --with-agent --yes
+    # As in a clone, the secrets come from the cluster.
+    rm -r "$home"/pki/{ca/ca-key.pem,host-files}
+    expect 0 eject --ssh root --confirm prod --offline-key offline.key
     expect 0 uninstall 10.0.0.{1,2,3} --ssh root --yes
     expect 0 context remove prod
     cp "$work/pki/ca/issued.json" "$home/pki/ca"
@@ -168,7 +171,7 @@ original() {
     expect 5 "${adopt[@]}" outdated.toml; mentions 'n3 on 10.0.0.3'
     untouched 4
     expect 0 "${adopt[@]}"; mentions 'etcd-manager apply'
-    expect 0 apply
+    expect 0 apply --offline-key offline.key
     eventually "the cluster is healthy" healthy 3
     [ "$(ctl member list)" = "$members" ] || failed "the members have changed"
     for at in 1 2 3; do

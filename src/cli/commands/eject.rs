@@ -7,6 +7,7 @@ use host::problem::ProblemCode;
 use ops::{
     connect,
     environment::Environment,
+    host_files::HostFiles,
     outcome::{Failure, Outcome, REFUSED},
     provision::{
         eject::{Plan, manual},
@@ -111,8 +112,8 @@ pub(crate) async fn run(
     Ok(Outcome::Done)
 }
 
-/// Returns whether the CA's key is available. One from `--offline-key` is written to disk, because the
-/// cluster will no longer store it.
+/// Returns whether the CA's key is available. One from `--offline-key` is written to disk with the
+/// hosts' secrets, because the cluster will no longer store them.
 fn keep_ca_key(arguments: &Eject, environment: &Environment, ui: &mut Ui) -> Result<bool, Failure> {
     let spec = Some(arguments.spec.file.clone()).filter(|file| !connect::is_missing(file));
     let context = arguments.agent_options.tls.context.clone();
@@ -120,6 +121,9 @@ fn keep_ca_key(arguments: &Eject, environment: &Environment, ui: &mut Ui) -> Res
     let file = found.dir.join(AUTHORITY).join(KEY_FILE);
     let Ok(key) = disk::read(&*environment.disk, &file) else { return Ok(false) };
     if !file.exists() && !arguments.dry_run {
+        // Without them, a cluster that is adopted again could not store its CA.
+        let copies = HostFiles::of(&found.dir);
+        found.spec.iter().try_for_each(|it| copies.save(&*environment.disk, it))?;
         disk::replace(&disk::RealDisk, &file, &key)?;
         ui.error(&format!("wrote {}: the CA's key; keep a safe copy", file.display()));
     }

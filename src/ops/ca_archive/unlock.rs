@@ -60,14 +60,17 @@ pub async fn unlock(
         last_copy::read(disk, pki).ok_or_else(|| Failure::new(REFUSED, text))?
     } else {
         match fetch(spec, agent_options, last_copy::read(disk, pki)).await {
-            Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(environment.clone()),
+            Ok(None) | Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(environment.clone()),
             Err(Failure { code: NO_AGENT, text, .. }) => {
                 let missing = || Failure::new(NO_AGENT, text + &from_backups(spec, key_file));
                 let stored = last_copy::read(disk, pki).ok_or_else(missing)?;
                 reporter.note("no agent has sent the stored CA, so this command uses the copy that it last fetched");
                 stored
             }
-            fetched => fetched?,
+            fetched => fetched?.ok_or_else(|| {
+                let text = "the cluster does not store its CA\nRun `etcd-manager backup setup URL` in the directory that has pki/ca/ca-key.pem";
+                Failure::new(REFUSED, text)
+            })?,
         }
     };
     let archive = CaArchive::decrypt(&stored, &keyring)?;
@@ -93,17 +96,14 @@ async fn fetch(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
     own: Option<EncryptedCa>,
-) -> Result<EncryptedCa, Failure> {
+) -> Result<Option<EncryptedCa>, Failure> {
     let mut agent = connect::require_agent(spec, agent_options).await?;
     let fetched = send::fetch(&mut agent).await;
     let (stored, bundle) = fetched.map_err(|error| Failure::new(REFUSED, error.to_string()))?;
     let is_trusted = |it: &EncryptedCa| fingerprints(&bundle).contains(&it.fingerprint);
     let stored =
         stored.map(|it| own.filter(|own| is_trusted(own) && !is_trusted(&it)).unwrap_or(it));
-    stored.filter(|_| send::is_enabled(spec)).ok_or_else(|| {
-        let text = "the cluster does not store its CA\nRun `etcd-manager backup setup` in the directory that has pki/ca/ca-key.pem";
-        Failure::new(REFUSED, text)
-    })
+    Ok(stored.filter(|_| send::is_enabled(spec)))
 }
 
 /// The advice for getting the CA without an agent.

@@ -198,7 +198,11 @@ pub async fn prepare(
         note(
             reporter,
             output,
-            &format!("{} holds the agents' CA; keep a safe copy", pki.display()),
+            &format!(
+                "{} holds the agents' CA; keep a safe copy. Your context uses the certificate of {}",
+                pki.display(),
+                workstation::OPERATOR
+            ),
         );
     }
     ssh_user::remember(&spec.name, user);
