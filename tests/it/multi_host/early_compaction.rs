@@ -12,9 +12,9 @@ use crate::harness::{
     phrases, wait,
 };
 
-/// The rate limit makes a snapshot take over ten seconds.
-const SETTINGS: &str =
-    "[defaults.flags]\nquota-backend-bytes = 16777216\n[backup]\nmax-bytes-per-second = 700000";
+/// The rate limit makes a snapshot take over ten seconds. Stock etcd needs room to rewrite the pages
+/// of one batch, so the batch is scaled down with the quota.
+const SETTINGS: &str = "[defaults.flags]\nquota-backend-bytes = 16777216\ncompaction-batch-limit = 8\n[backup]\nmax-bytes-per-second = 700000";
 
 /// Writes 1.2% of the quota under each prefix, one every `pause_ms`, and overwrites a small key too.
 fn write(hosts: &Hosts, keys: Range<u32>, rounds: usize, pause_ms: u64) -> Result<()> {

@@ -53,10 +53,12 @@ fn backups_fit(server: Kind, has_bucket: bool) -> Result<()> {
         .map(|it| cluster_dir(&hosts.backup_dir(*it)))
         .collect::<Result<Vec<_>>>()?;
     let (mut latest, mut planted) = (verified(&dirs[0])?.pop_last(), Vec::new());
+    // A copy with the revision of an earlier backup would be sorted before that one.
+    let state = |name: &Option<String>| Some(name.as_ref()?.split_once('-')?.1.to_owned());
     for hours_ago in (1..=BACKUPS).rev() {
         latest = wait::until_blocking(SOON, "another verified backup", || {
             let found = verified(&dirs[0])?.pop_last();
-            ensure!(found > latest, "{}", hosts.log_of(15));
+            ensure!(found > latest && state(&found) != state(&latest), "{}", hosts.log_of(15));
             Ok(found)
         })?;
         planted.push(plant(&dirs, latest.as_ref().context("a backup")?, hours_ago)?);
