@@ -192,7 +192,7 @@ async fn note_inconclusive(
     let cause = if needs_new_backup {
         cause.to_owned()
     } else {
-        format!("{cause}. Fix the cause, then run `etcd-manager backup verify {id}`")
+        format!("{cause}. Fix the cause, then run `etcd-manager backup verify --id {id}`")
     };
     let error = BackupError::Inconclusive { id, cause };
     let record = cluster.control.state().backup.clone().unwrap_or_default();

@@ -23,6 +23,11 @@ pub(super) const HEADINGS: &[(&str, &[Heading])] = &[
         ("Undo changes to some keys", "prefix namespace keys overwrite"),
         ("Rebuild a lost cluster", "confirm-old-hosts-gone ssh programs replace-programs copy etcd-sha256 sudo-password-file"),
     ]),
+    ("recover", &[
+        ("Say what is lost", "lost from-snapshot"),
+        ("Run without a prompt", "yes confirm accept-loss"),
+        ("Override a check", "trust-records skip-space-check"),
+    ]),
     ("adopt", &[("Connect to etcd", "endpoints trusted-ca-file user password-file"), SSH]),
     ("migrate", &[
         ("The source", "from from-cacert from-cert from-key from-user from-password-file from-data-dir from-wal-dir discard-v2-keys"),
@@ -38,6 +43,7 @@ pub(super) const HEADINGS: &[(&str, &[Heading])] = &[
         ("Store the backups of an unmanaged cluster", "to name job state-dir credentials-file key-file recipient include"),
         ("Prune the backups of an unmanaged cluster", "keep-last keep-hourly keep-daily keep-weekly keep-monthly"),
     ]),
+    ("backup verify", &[("Run a drill on this machine", "from offline-key credentials-file max-age accept-loss from-snapshot")]),
     ("backup usage", &[("Read a backup instead of the cluster", "id since from from-snapshot credentials-file offline-key")]),
 ];
 

@@ -192,6 +192,7 @@ fn released_spellings_work_but_are_hidden() {
         ("restore", "--confirm-lost", ""),
         ("restore", "--key-file", "k"),
         ("backup verify", "--key-file", "k --from b"),
+        ("backup verify", "20270103T041720Z", ""),
         ("init", "--key-file", "k --from b"),
     ] {
         let parse = |options: &str| {

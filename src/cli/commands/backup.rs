@@ -129,9 +129,12 @@ pub(crate) struct Create {
 
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
-    /// Backup name or a prefix of it [default: the latest backup]
-    #[arg(default_value = "", hide_default_value = true)]
-    backup: String,
+    /// Verify this backup; a prefix of the name is enough [default: the latest backup]
+    #[arg(long, value_name = "BACKUP")]
+    id: Option<String>,
+    // The released spelling of `--id`.
+    #[arg(hide = true, conflicts_with = "id")]
+    backup: Option<String>,
     #[command(flatten)]
     drill: drill::DrillArgs,
     #[command(flatten)]
@@ -183,7 +186,7 @@ pub(crate) async fn run(
             let interrupted = "interrupted; the agent continues the backup";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
-        BackupVerb::Verify(Verify { backup, drill, ask }) => {
+        BackupVerb::Verify(Verify { id, backup, drill, ask }) => {
             if let Some(path) = &drill.from_snapshot {
                 return drill::of_snapshot(path, ask.output, environment, ui).await;
             }
@@ -191,7 +194,9 @@ pub(crate) async fn run(
                 return drill::run(request, ask.output, environment, ui).await;
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
-            let request = VerifyBackupRequest { id: backup.clone() };
+            let request = VerifyBackupRequest {
+                id: id.as_ref().or(backup.as_ref()).cloned().unwrap_or_default(),
+            };
             let lines = agent.verify_backup(request).await.map_err(refused)?;
             let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await

@@ -91,7 +91,7 @@ fn page(manual: &Manual, name: &str) -> Result<&'static str, Failure> {
     let found = error_pages(manual).find(|page| heading(page).0.eq_ignore_ascii_case(name));
     found.or_else(|| manual.find(name)).or_else(|| manual.find_by_name(name)).ok_or_else(|| {
         let text = format!(
-            "unknown code or page {name:?}; run `etcd-manager explain` to list the codes, or `etcd-manager explain docs/SUMMARY.md` to list the pages"
+            "unknown code or page {name:?}; run `etcd-manager explain` to list the codes, or `etcd-manager explain docs/SUMMARY.md` to list the pages. A command is described by its `--help`"
         );
         Failure::new(USAGE, text)
     })

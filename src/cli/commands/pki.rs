@@ -91,7 +91,7 @@ pub(crate) struct Init {
 #[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
 pub(crate) struct Issue {
     /// A host as written in the spec, or the name of a user or application
-    #[arg(value_name = "HOST", required_unless_present = "expiring")]
+    #[arg(value_name = "HOST|NAME", required_unless_present = "expiring")]
     pub(crate) holder: Option<String>,
     /// Kind of certificate
     #[arg(long = "for", value_enum, value_name = "KIND", default_value_t)]

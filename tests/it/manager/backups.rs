@@ -545,7 +545,7 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
     ensure!(list(&managed)?.last().is_some_and(|first| first["reaches_revision"] == 2));
     managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
-    let output = managed.ended(&["backup", "verify", id], 1)?;
+    let output = managed.ended(&["backup", "verify", "--id", id], 1)?;
     ensure!(output.contains(&phrases::backup::use_later_backup("-r3")), "{output}");
     let status = managed.status()?;
     ensure!(

@@ -15,12 +15,12 @@ use ops::{
 
 use crate::ui::Ui;
 
-const AGENT_ONLY: [&str; 2] = ["backup", "agent"];
+const AGENT_ONLY: [&str; 3] = ["id", "backup", "agent"];
 
 #[derive(Debug, Args)]
 pub(crate) struct DrillArgs {
     /// Rehearse a rebuild from this directory or object store, without an agent
-    #[arg(long, value_name = "URL", conflicts_with_all = AGENT_ONLY)]
+    #[arg(long, value_name = "DIR|URL", conflicts_with_all = AGENT_ONLY)]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key, or the key of `backup create --endpoints`
     #[arg(long = "offline-key", alias = "key-file", value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
@@ -35,7 +35,7 @@ pub(crate) struct DrillArgs {
     #[arg(long, value_name = "BACKUP", requires = "from", conflicts_with_all = AGENT_ONLY, conflicts_with = "from_snapshot")]
     accept_loss: Option<backup::BackupId>,
     /// Check a file from `etcdctl snapshot save` and restore it as a test; needs no cluster
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["backup", "agent", "from", "key_file", "credentials_file", "max_age"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["id", "backup", "agent", "from", "key_file", "credentials_file", "max_age"])]
     pub(super) from_snapshot: Option<PathBuf>,
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Usage {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=32))]
     depth: u8,
     /// The period of growth and writes, such as 30m or 7d [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     since: Option<Duration>,
     /// Rank the prefixes by this figure; the size includes old revisions
     #[arg(long, value_enum, default_value = "size")]
