@@ -133,7 +133,7 @@ impl Condition {
             Self::Paused => format!("{}; run `etcd-manager resume` first", state.paused.as_ref()?),
             Self::Request => format!(
                 "another request is in progress ({}); try again when it has finished",
-                state.goal.as_ref()?.as_str()
+                state.goal.as_ref()?.kind()
             ),
             Self::Defragmenting => {
                 format!("{} is being defragmented", local.defragmenting.as_ref()?)

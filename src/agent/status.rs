@@ -39,6 +39,7 @@ use host::{
     problem::{Problem, Remedy},
 };
 use serde::{Deserialize, Serialize};
+use spec::GoalKind;
 
 /// The schema version. It changes only when a field is removed or changes its meaning.
 pub(crate) const STATUS_SCHEMA: u32 = 1;
@@ -69,7 +70,7 @@ pub struct StatusReport {
     /// Whether the cluster matches the spec.
     pub converged: bool,
     /// The request in progress, if any.
-    pub goal: Option<String>,
+    pub goal: Option<GoalKind>,
     /// `recovery` or `restore` while one is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuilding: Option<String>,
@@ -202,7 +203,7 @@ pub struct Advice {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRequest {
     /// `converge`, `stop`, `start` or `restart`.
-    pub goal: String,
+    pub goal: GoalKind,
     pub outcome: EventOutcome,
     pub reason: String,
     /// The node whose change failed and was rolled back.

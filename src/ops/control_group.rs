@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use agent::GroupVerdict;
+use agent::{GroupVerdict, VoterState};
 use serde_json::Value;
 use spec::ClusterSpec;
 use tonic::transport::Channel;
@@ -60,7 +60,7 @@ impl<'a> Group<'a> {
 
     /// Whether an agent answers that has lost its control state.
     pub fn has_replaced_agents(&self) -> bool {
-        self.listed("agents").iter().any(|agent| agent["state"] == "replaced")
+        self.listed("agents").iter().any(|agent| agent["state"] == VoterState::Replaced.as_str())
     }
 
     /// Whether the agent of a remaining host has yet to join.

@@ -23,23 +23,16 @@ pub enum RotationPhase {
 }
 
 /// The progress of a rotation, as found on disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub enum RotationState {
+    #[serde(rename = "none")]
     Idle,
     /// Both CAs are trusted, and the old one signs.
+    #[serde(rename = "trust")]
     Trusting,
     /// Both CAs are trusted, and the new one signs.
+    #[serde(rename = "reissue")]
     Reissuing,
-}
-
-impl RotationState {
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Idle => "none",
-            Self::Trusting => "trust",
-            Self::Reissuing => "reissue",
-        }
-    }
 }
 
 impl Store {

@@ -10,6 +10,7 @@ use tls::{Certificate, CertificateFiles, Usage, authority, issuer::ISSUER_FILE};
 use crate::{
     issue::{pair, purpose_of, stem_of},
     issuers::has_issuer,
+    rotate::RotationState,
     store::{AUTHORITY, ISSUERS, NEXT, PEOPLE, PkiError, Store, leaf},
 };
 
@@ -18,9 +19,8 @@ use crate::{
 pub struct CertificateListing {
     /// Version of this document.
     pub schema: u32,
-    /// `none`, `trust` (the old CA signs) or `reissue` (the new CA signs). `None` if the directory
-    /// has no CA, as on a host.
-    pub rotation: Option<&'static str>,
+    /// `None` if the directory has no CA, as on a host.
+    pub rotation: Option<RotationState>,
     pub certificates: Vec<ListedCertificate>,
     /// The valid certificates of users and applications that have no file in this directory.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -41,8 +41,7 @@ pub struct ListedCertificate {
     pub file: String,
     /// Its subject; empty if the file cannot be read.
     pub subject: String,
-    /// `authority`, `issuer`, `agent`, `operator`, `reader`, `server`, `peer` or `client`.
-    pub role: String,
+    pub role: ListedRole,
     /// DNS names and IP addresses.
     pub names: Vec<String>,
     /// RFC 3339.
@@ -52,6 +51,20 @@ pub struct ListedCertificate {
     pub state: CertificateState,
     /// The problem and its fix.
     pub problem: Option<String>,
+}
+
+base::open_enum! {
+    /// The role in a certificate, or else the name of its file.
+    pub enum ListedRole {
+        Authority = "authority",
+        Issuer = "issuer",
+        Agent = "agent",
+        Operator = "operator",
+        Reader = "reader",
+        Server = "server",
+        Peer = "peer",
+        Client = "client",
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -83,19 +96,19 @@ impl Store {
     /// Inspects all certificates. An unreadable file is part of the result, not an error.
     pub fn show(&self) -> Result<CertificateListing, PkiError> {
         let has_authority = self.exists(&self.dir.join(AUTHORITY))?;
-        let rotation = if has_authority { Some(self.state()?.as_str()) } else { None };
+        let rotation = if has_authority { Some(self.state()?) } else { None };
         let mut certificates = Vec::new();
         for dir in [AUTHORITY, NEXT] {
             let file = self.dir.join(dir).join(BUNDLE_FILE);
             if self.exists(&file)? {
-                certificates.extend(self.bundle(&file, "authority"));
+                certificates.extend(self.bundle(&file, &ListedRole::Authority));
             }
         }
         let trusted: Vec<String> = certificates.iter().map(|ca| ca.subject.clone()).collect();
         for record in self.list(&self.dir.join(ISSUERS))? {
             // A removed host's record outlives its CA.
             if leaf(&record.path).is_ok_and(|issuer| trusted.contains(&issuer.issuer)) {
-                certificates.extend(self.bundle(&record.path, "issuer"));
+                certificates.extend(self.bundle(&record.path, &ListedRole::Issuer));
             }
         }
         for dir in self.holder_dirs()? {
@@ -104,7 +117,7 @@ impl Store {
                 continue;
             }
             if has_issuer(&dir) {
-                certificates.extend(self.bundle(&dir.join(ISSUER_FILE), "issuer"));
+                certificates.extend(self.bundle(&dir.join(ISSUER_FILE), &ListedRole::Issuer));
             }
             for file in self.leaves(&dir)? {
                 certificates.push(self.leaf_shown(&dir, &file));
@@ -150,7 +163,7 @@ impl Store {
         warnings.collect()
     }
 
-    fn bundle(&self, file: &Path, role: &str) -> Vec<ListedCertificate> {
+    fn bundle(&self, file: &Path, role: &ListedRole) -> Vec<ListedCertificate> {
         match authority::inspect(file) {
             Ok(all) => all.iter().map(|it| self.described(file, it, role, None)).collect(),
             Err(error) => vec![self.unreadable(file, role, &error.to_string())],
@@ -161,7 +174,7 @@ impl Store {
         let stem = stem_of(file);
         let certificate = match authority::inspect(file) {
             Ok(mut all) => all.swap_remove(0),
-            Err(error) => return self.unreadable(file, &stem, &error.to_string()),
+            Err(error) => return self.unreadable(file, &stem.into(), &error.to_string()),
         };
         let usage = match purpose_of(&certificate, &stem) {
             authority::Purpose::Client | authority::Purpose::Person(_) => Usage::Client,
@@ -172,14 +185,14 @@ impl Store {
         let checked = tls::check(&files, &dir.join(BUNDLE_FILE), usage, &[], self.now);
         let problem = checked.err().map(|error| error.to_string());
         let role = certificate.role().map_or(stem, |role| role.to_string());
-        self.described(file, &certificate, &role, problem)
+        self.described(file, &certificate, &role.into(), problem)
     }
 
     fn described(
         &self,
         file: &Path,
         certificate: &Certificate,
-        role: &str,
+        role: &ListedRole,
         problem: Option<String>,
     ) -> ListedCertificate {
         let is_due = if file.parent().is_some_and(has_issuer) && !certificate.is_authority {
@@ -200,7 +213,7 @@ impl Store {
         ListedCertificate {
             file: self.relative(file),
             subject: certificate.subject.clone(),
-            role: role.to_owned(),
+            role: role.clone(),
             names: certificate.names(),
             expires: Some(certificate.expires()),
             days_left: Some(certificate.days_left(self.now)),
@@ -209,11 +222,11 @@ impl Store {
         }
     }
 
-    fn unreadable(&self, file: &Path, role: &str, problem: &str) -> ListedCertificate {
+    fn unreadable(&self, file: &Path, role: &ListedRole, problem: &str) -> ListedCertificate {
         ListedCertificate {
             file: self.relative(file),
             subject: String::new(),
-            role: role.to_owned(),
+            role: role.clone(),
             names: Vec::new(),
             expires: None,
             days_left: None,

@@ -29,6 +29,17 @@ pub enum Goal {
     },
 }
 
+base::open_enum! {
+    /// The name of a goal in the status and in events.
+    pub enum GoalKind {
+        Converge = "converge",
+        Stop = "stop",
+        Start = "start",
+        Restart = "restart",
+        Destroy = "destroy",
+    }
+}
+
 /// The scope and timing of an apply.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options in a stored entry")]
@@ -60,15 +71,14 @@ impl Goal {
         matches!(self, Self::Converge(options) if options.keeps_settings)
     }
 
-    /// The goal's name in the status JSON.
     #[must_use]
-    pub fn as_str(&self) -> &'static str {
+    pub const fn kind(&self) -> GoalKind {
         match self {
-            Self::Converge(_) => "converge",
-            Self::Stop { .. } => "stop",
-            Self::Start { .. } => "start",
-            Self::Restart { .. } => "restart",
-            Self::Destroy { .. } => "destroy",
+            Self::Converge(_) => GoalKind::Converge,
+            Self::Stop { .. } => GoalKind::Stop,
+            Self::Start { .. } => GoalKind::Start,
+            Self::Restart { .. } => GoalKind::Restart,
+            Self::Destroy { .. } => GoalKind::Destroy,
         }
     }
 }

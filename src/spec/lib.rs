@@ -64,7 +64,7 @@ pub use cluster::{
 };
 pub use diagnostic::{Code, Diagnostic, SpecErrors};
 pub use flags::{ELECTION_MS, ELECTION_MS_MAX, HEARTBEAT_MS};
-pub use goal::{ApplyOptions, Goal};
+pub use goal::{ApplyOptions, Goal, GoalKind};
 pub use ignored::IgnoredSetting;
 pub use launch::{Launch, LaunchChange, command_line, environment, launch};
 pub use lineage::{InitialState, Joined, Lineage, first_incarnation};

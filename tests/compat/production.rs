@@ -148,7 +148,10 @@ fn the_pki_directory_lists_every_certificate_and_its_ca_still_issues() {
             "people/app/client.pem client good",
             "people/viewer/client.pem reader good",
         ];
-        assert_eq!((shown.rotation, listed), (Some("none"), expected.map(str::to_owned).to_vec()));
+        assert_eq!(
+            (shown.rotation, listed),
+            (Some(pki::rotate::RotationState::Idle), expected.map(str::to_owned).to_vec())
+        );
         let (name, holder) = ("new".to_owned(), Holder::Client);
         store
             .issue(&IssueRequest { name, holder, hosts: Vec::new(), lifetime: HOUR, renew: false })

@@ -266,20 +266,21 @@ impl AgentPoll {
         let agents = self.voters.values().map(|(host, voter)| {
             let (state, reason) = match voter {
                 Voter::Answers { last: (term, index) } => {
-                    ("answers", format!("control log ends at term {term}, index {index}"))
+                    (VoterState::Answers, format!("control log ends at term {term}, index {index}"))
                 }
-                Voter::Replaced => ("replaced", "has lost its control state".to_owned()),
-                Voter::Readmitted => {
-                    ("elsewhere", "has rejoined this group under a new identity".to_owned())
-                }
+                Voter::Replaced => (VoterState::Replaced, "has lost its control state".to_owned()),
+                Voter::Readmitted => (
+                    VoterState::Elsewhere,
+                    "has rejoined this group under a new identity".to_owned(),
+                ),
                 Voter::Outdated { build } => {
-                    ("outdated", format!("runs version {build}, which is too old"))
+                    (VoterState::Outdated, format!("runs version {build}, which is too old"))
                 }
                 Voter::InGroup { group, .. } => {
-                    ("elsewhere", format!("belongs to group {group:x}"))
+                    (VoterState::Elsewhere, format!("belongs to group {group:x}"))
                 }
-                Voter::Unreachable { reason } => ("silent", reason.clone()),
-                Voter::Lost => ("lost", "confirmed as permanently lost".to_owned()),
+                Voter::Unreachable { reason } => (VoterState::Silent, reason.clone()),
+                Voter::Lost => (VoterState::Lost, "confirmed as permanently lost".to_owned()),
             };
             AgentView { host: host.clone(), state, reason }
         });
@@ -325,6 +326,18 @@ impl GroupVerdict {
     }
 }
 
+base::open_enum! {
+    /// The `state` of an agent in the JSON document.
+    pub enum VoterState {
+        Answers = "answers",
+        Replaced = "replaced",
+        Elsewhere = "elsewhere",
+        Outdated = "outdated",
+        Silent = "silent",
+        Lost = "lost",
+    }
+}
+
 /// The JSON document of `control recover`.
 #[derive(Debug, Serialize)]
 struct View {
@@ -339,7 +352,7 @@ struct View {
 #[derive(Debug, Serialize)]
 struct AgentView {
     host: String,
-    state: &'static str,
+    state: VoterState,
     reason: String,
 }
 

@@ -335,6 +335,6 @@ fn is_record_of(request: &GoalRequest, state: &ControlState, expected: u64) -> b
 fn superseded(by: &Goal, state: &ControlState) -> String {
     match by {
         Goal::Converge(_) => superseded_by(state.spec_revision()),
-        other => format!("superseded by another request: {}", other.as_str()),
+        other => format!("superseded by another request: {}", other.kind()),
     }
 }

@@ -1,13 +1,11 @@
 //! Chooses the one next step that `status` recommends. Pure.
 
-use std::collections::BTreeSet;
-
 use control::EventOutcome;
 use host::{
     LastExit,
     problem::{AdvisedCommand, Area, Precondition, Problem, ProblemCode, Remedy, Severity},
 };
-use spec::Goal;
+use spec::GoalKind;
 
 use crate::{
     group::readdressing,
@@ -269,11 +267,10 @@ fn start_stopped(report: &StatusReport, situation: &Situation) -> Option<Remedy>
 }
 
 fn start_text(report: &StatusReport) -> &'static str {
-    let stop = Goal::Stop { nodes: BTreeSet::new() };
     if report
         .last
         .as_ref()
-        .is_some_and(|it| it.goal == stop.as_str() && it.outcome == EventOutcome::Held)
+        .is_some_and(|it| it.goal == GoalKind::Stop && it.outcome == EventOutcome::Held)
     {
         "the last `stop` was interrupted. Repeat it with the same arguments to finish, or start the stopped nodes"
     } else {
@@ -516,7 +513,7 @@ mod tests {
     #[test]
     fn the_advice_to_start_mentions_an_interrupted_stop() {
         let mentions = |goal: &str, outcome: &str| {
-            let (goal, outcome) = (goal.to_owned(), outcome.into());
+            let (goal, outcome) = (goal.into(), outcome.into());
             let last =
                 Some(LastRequest { goal, outcome, reason: String::new(), rolled_back: None });
             start_text(&StatusReport { last, ..report() }).contains("interrupted")

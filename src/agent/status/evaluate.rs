@@ -139,13 +139,13 @@ fn frame(facts: &StatusFacts) -> StatusReport {
         spec_revision: state.spec_revision(),
         spec_source: state.spec.as_ref().map(|spec| spec.source.clone()),
         converged: false,
-        goal: state.goal.as_ref().map(|goal| goal.as_str().to_owned()),
+        goal: state.goal.as_ref().map(spec::Goal::kind),
         rebuilding: state
             .recovery
             .as_ref()
             .map(|it| if it.request.restores() { "restore" } else { "recovery" }.to_owned()),
         last: state.settled.as_ref().map(|settled| LastRequest {
-            goal: settled.goal.as_str().to_owned(),
+            goal: settled.goal.kind(),
             outcome: settled.outcome.into(),
             reason: settled.reason.clone(),
             rolled_back: settled.rolled_back.clone(),

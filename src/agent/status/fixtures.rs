@@ -143,7 +143,7 @@ pub fn report() -> StatusReport {
         rebuilding: None,
         maintenance: Vec::new(),
         last: Some(LastRequest {
-            goal: "converge".to_owned(),
+            goal: spec::GoalKind::Converge,
             outcome: "reached".into(),
             reason: "converged".to_owned(),
             rolled_back: None,

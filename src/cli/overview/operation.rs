@@ -5,9 +5,7 @@ use control::EventKind;
 use control::EventOutcome;
 use control::{Event, recovery::Recovery};
 use serde::Serialize;
-
-/// The first words of the events that start a request with steps.
-const GOALS: [&str; 5] = ["converge", "stop", "start", "restart", "destroy"];
+use spec::GoalKind;
 
 /// A request, recovery or restore that has not finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -74,9 +72,9 @@ impl Operation {
             .filter(|event| event.kind == EventKind::Step && event.outcome == EventOutcome::Begun);
         // The events can be newer than the status.
         let mut requests = open.iter().rev().filter(|event| event.kind == EventKind::Request);
-        let announced =
-            requests.find_map(|event| GOALS.into_iter().find(|it| event.what.starts_with(it)));
-        let Some(goal) = report.goal.as_deref().or_else(|| step.and(announced)) else {
+        let announced = requests
+            .find_map(|event| GoalKind::ALL.iter().find(|it| event.what.starts_with(it.as_str())));
+        let Some(goal) = report.goal.as_ref().or_else(|| step.and(announced)) else {
             return step.map(|step| Self {
                 kind: "repair".to_owned(),
                 title: "automatic repair".to_owned(),
@@ -86,23 +84,24 @@ impl Operation {
                 planned: Vec::new(),
             });
         };
-        let is_request =
-            |event: &&Event| event.kind == EventKind::Request && event.what.starts_with(goal);
+        let is_request = |event: &&Event| {
+            event.kind == EventKind::Request && event.what.starts_with(goal.as_str())
+        };
         let request = open.iter().rfind(is_request);
         let own = open.iter().filter(|event| request.is_none_or(|it| event.number > it.number));
         let finished = own
             .filter(|event| event.kind == EventKind::Step && event.outcome != EventOutcome::Begun);
-        let is_converging = goal == "converge";
+        let is_converging = *goal == GoalKind::Converge;
         let is_pending = |it: &String| {
             is_converging && step.is_none_or(|step| !it.starts_with(&format!("{}:", step.what)))
         };
         let title = if is_converging {
             format!("apply spec revision {}", report.spec_revision)
         } else {
-            request.map_or(goal, |event| event.what.as_str()).trim_end().to_owned()
+            request.map_or(goal.as_str(), |event| event.what.as_str()).trim_end().to_owned()
         };
         Some(Self {
-            kind: goal.to_owned(),
+            kind: goal.to_string(),
             title,
             since_ms: request.map(|event| event.at_ms),
             step: step.map(|event| event.what.clone()),

@@ -187,7 +187,7 @@ fn an_operation_has_only_the_steps_of_its_own_request() {
         ("step", "restart n2", "begun"),
     ];
     let mut busy = report();
-    busy.goal = Some("converge".to_owned());
+    busy.goal = Some(spec::GoalKind::Converge);
     busy.notes = vec!["to do: restart n2: flags".to_owned(), "to do: restart n3: flags".to_owned()];
     let shown = overview(busy.clone(), events(&rows), 0);
     assert_eq!(shown.answers.activity.text, "apply spec revision 12 (9s): restart n2");

@@ -324,7 +324,8 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
 }
 
 fn progress_line(report: &StatusReport, view: &StatusView) -> String {
-    let converged = match (report.rebuilding.as_ref().or(report.goal.as_ref()), report.converged) {
+    let goal = report.goal.as_ref().map(spec::GoalKind::as_str);
+    let converged = match (report.rebuilding.as_deref().or(goal), report.converged) {
         (Some(goal), _) => format!("{goal} in progress"),
         (None, true) => "converged".to_owned(),
         (None, false) => "not converged".to_owned(),

@@ -191,12 +191,12 @@ fn desired(goal: &Goal) -> String {
         nodes.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
     };
     match goal {
-        Goal::Converge(_) => goal.as_str().to_owned(),
+        Goal::Converge(_) => goal.kind().to_string(),
         Goal::Stop { nodes } | Goal::Start { nodes } => {
-            format!("{} {}", goal.as_str(), list(nodes))
+            format!("{} {}", goal.kind(), list(nodes))
         }
-        Goal::Restart { node, .. } => format!("{} {node}", goal.as_str()),
-        Goal::Destroy { cluster } => format!("{} {cluster}", goal.as_str()),
+        Goal::Restart { node, .. } => format!("{} {node}", goal.kind()),
+        Goal::Destroy { cluster } => format!("{} {cluster}", goal.kind()),
     }
 }
 

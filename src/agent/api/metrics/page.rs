@@ -293,7 +293,11 @@ fn requests(page: &mut Page, report: &StatusReport, state: &ControlState) {
     );
     let Some(last) = &report.last else { return };
     page.head("last_request", "gauge", "Goal and outcome of the last finished request.");
-    page.sample("last_request", &[("goal", &last.goal), ("outcome", last.outcome.as_str())], 1_u8);
+    page.sample(
+        "last_request",
+        &[("goal", last.goal.as_str()), ("outcome", last.outcome.as_str())],
+        1_u8,
+    );
     if let Some(seconds) = duration(state) {
         page.gauge(
             "last_request_duration_seconds",

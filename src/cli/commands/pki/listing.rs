@@ -9,7 +9,10 @@ use ops::{
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
-use pki::show::{CertificateListing, CertificateState};
+use pki::{
+    rotate::RotationState,
+    show::{CertificateListing, CertificateState, ListedRole},
+};
 
 use super::orphans;
 use crate::{
@@ -73,7 +76,7 @@ fn table(shown: &CertificateListing) -> String {
         vec![
             it.file.clone(),
             it.subject.clone(),
-            it.role.clone(),
+            it.role.to_string(),
             names,
             days,
             <&str>::from(it.state).to_owned(),
@@ -97,7 +100,7 @@ fn table(shown: &CertificateListing) -> String {
         let message = match (it.state, &it.problem, &it.expires) {
             (_, Some(problem), _) => problem.clone(),
             (CertificateState::Expiring, _, Some(expires))
-                if ["authority", "issuer"].contains(&&*it.role) =>
+                if matches!(it.role, ListedRole::Authority | ListedRole::Issuer) =>
             {
                 format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
             }
@@ -111,11 +114,11 @@ fn table(shown: &CertificateListing) -> String {
         writeln!(text, "warning: {}: {message}", it.file).unwrap_or_default();
     }
     let next = match shown.rotation {
-        Some("trust") => "reissue",
-        Some("reissue") => "drop",
+        Some(RotationState::Trusting) => "reissue",
+        Some(RotationState::Reissuing) => "drop",
         _ => return text,
     };
-    if shown.certificates.iter().any(|it| it.role == "issuer") {
+    if shown.certificates.iter().any(|it| it.role == ListedRole::Issuer) {
         return format!("{text}a CA rotation is in progress; `pki rotate` resumes it\n");
     }
     format!("{text}a CA rotation is in progress; the next phase is `pki rotate {next}`\n")

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use pki::{
-    show::{CertificateListing, CertificateState, ListedCertificate},
+    show::{CertificateListing, CertificateState, ListedCertificate, ListedRole},
     store::Store,
 };
 
@@ -50,7 +50,7 @@ fn check(
 fn user_of(listed: &ListedCertificate, has: impl Fn(&Path) -> bool) -> Option<String> {
     let holder = Path::new(&listed.file).parent()?;
     let name = holder.file_name()?.to_str()?;
-    let is_valid = listed.role == "client"
+    let is_valid = listed.role == ListedRole::Client
         && [CertificateState::Good, CertificateState::Expiring].contains(&listed.state);
     let is_added = [VARIABLES_FILE, REMOVED_FILE].iter().any(|file| has(&holder.join(file)));
     (is_valid && is_added).then(|| name.to_owned())
@@ -74,7 +74,7 @@ mod tests {
             let mut listed = ListedCertificate {
                 file: format!("{name}/client.pem"),
                 subject: String::new(),
-                role: "client".to_owned(),
+                role: ListedRole::Client,
                 names: Vec::new(),
                 expires: None,
                 days_left: None,

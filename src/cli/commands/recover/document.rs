@@ -50,6 +50,22 @@ pub(super) struct Voter {
     pub(super) reason: String,
 }
 
+/// The kinds of [`Objection`] that affect a limit.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+enum ObjectionKind {
+    Gap,
+    AccessControl,
+    #[serde(other)]
+    Other,
+}
+
+impl ObjectionKind {
+    fn of(objection: &Value) -> Self {
+        Self::deserialize(objection).unwrap_or(Self::Other)
+    }
+}
+
 impl Plan {
     pub(super) fn parse(json: &str) -> Result<Self, Failure> {
         serde_json::from_str(json).map_err(|error| {
@@ -87,7 +103,11 @@ impl Plan {
         let text = |it: &Value| {
             Objection::deserialize(it).map_or_else(|_| it.to_string(), |it| it.to_string())
         };
-        self.objections.iter().filter(|it| it["kind"] != "gap").map(text).collect()
+        self.objections
+            .iter()
+            .filter(|it| ObjectionKind::of(it) != ObjectionKind::Gap)
+            .map(text)
+            .collect()
     }
 
     /// The limit to send for `--yes --accept-loss`, where `None` is no limit.
@@ -97,7 +117,7 @@ impl Plan {
     pub(super) fn limit_for(&self, accepted: AcceptedLoss) -> Result<Option<u64>, String> {
         let AcceptedLoss::Entries(accepted) = accepted else { return Ok(None) };
         // No number of entries covers a lost change to access control.
-        if self.objections.iter().any(|it| it["kind"] == "access-control") {
+        if self.objections.iter().any(|it| ObjectionKind::of(it) == ObjectionKind::AccessControl) {
             return Err("a change to users, roles or authentication may be lost".to_owned());
         }
         match self.bound() {

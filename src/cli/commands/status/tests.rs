@@ -53,7 +53,7 @@ fn a_degraded_changing_or_lagging_cluster_prolongs_a_wait() {
         "phase": "draining", "text": "h is being drained",
     });
     assert_eq!(rating(|it| it.drain = from_value(drain).unwrap()), (1, false));
-    assert_eq!(rating(|it| it.goal = Some("restart".to_owned())), (0, false));
+    assert_eq!(rating(|it| it.goal = Some(spec::GoalKind::Restart)), (0, false));
     assert_eq!(rating(|it| it.notes.push(format!("{}: slow", agent::STATE_IS_BEHIND))), (1, false));
 }
 

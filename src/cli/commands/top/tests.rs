@@ -103,7 +103,7 @@ fn every_page_survives_any_size_and_removes_control_characters() {
     let odd = "a\x1b[2J\x07\r\u{9b}31m\u{202e}漢字".repeat(20);
     let mut report = report();
     (report.cluster, report.agent.host) = (odd.clone(), odd.clone());
-    (report.goal, report.notes) = (Some(odd.clone()), vec![format!("to do: {odd}")]);
+    (report.goal, report.notes) = (Some(odd.clone().into()), vec![format!("to do: {odd}")]);
     report.warnings = vec![odd.clone()];
     let member = &mut report.members[0];
     (member.name, member.state, member.health) =
