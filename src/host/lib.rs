@@ -18,6 +18,7 @@ mod credentials;
 mod discovery;
 mod error;
 mod host;
+pub mod inspection;
 mod member_client;
 mod membership;
 mod observe;

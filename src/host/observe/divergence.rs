@@ -6,7 +6,11 @@ use serde::Deserialize;
 use spec::Binary;
 use supervise::child;
 
-use crate::{host::Host, probe::Probe};
+use crate::{
+    host::Host,
+    inspection::{Condition, Integrity},
+    probe::Probe,
+};
 
 /// Why a store file was not examined.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +26,7 @@ pub enum ExamineError {
     Parse(#[from] serde_json::Error),
     /// The file is absent or unreadable.
     #[error("its database file is {0}")]
-    Unavailable(String),
+    Unavailable(Condition),
 }
 
 /// The fields needed from docs/etcd-node/inspect-json.md.
@@ -36,11 +40,6 @@ struct Store {
     integrity: Integrity,
     compacted_revision: Option<i64>,
     hash: Option<u32>,
-}
-
-#[derive(Deserialize)]
-struct Integrity {
-    state: String,
 }
 
 /// R5: the health of a node that answers reads. The CORRUPT alarm is cluster-wide, so it makes every member unhealthy except
@@ -77,11 +76,11 @@ pub async fn examine_store(
 
 fn finding(store: Store, divergence: &Divergence) -> Result<Finding, ExamineError> {
     let is_comparable = store.compacted_revision.unwrap_or(0).max(0) == divergence.compacted;
-    match (store.integrity.state.as_str(), store.hash.filter(|_| is_comparable)) {
-        ("corrupt", _) => Ok(Finding::Damaged),
-        ("intact", None) => Ok(Finding::Incomparable),
-        ("intact", Some(hash)) if hash == divergence.hash => Ok(Finding::Matches),
-        ("intact", Some(_)) => Ok(Finding::Differs),
+    match (&store.integrity.state, store.hash.filter(|_| is_comparable)) {
+        (Condition::Corrupt, _) => Ok(Finding::Damaged),
+        (Condition::Intact, None) => Ok(Finding::Incomparable),
+        (Condition::Intact, Some(hash)) if hash == divergence.hash => Ok(Finding::Matches),
+        (Condition::Intact, Some(_)) => Ok(Finding::Differs),
         _ => Err(ExamineError::Unavailable(store.integrity.state)),
     }
 }
@@ -104,7 +103,7 @@ mod tests {
             finding: None,
         };
         let confirms = |state: &str, compacted, hash| {
-            let integrity = Integrity { state: state.to_owned() };
+            let integrity = Integrity { state: state.into(), what: None };
             let store = Store { integrity, compacted_revision: Some(compacted), hash };
             finding(store, &divergence).is_ok_and(Finding::confirms)
         };

@@ -20,7 +20,10 @@ use spec::{Binary, DataPaths};
 use supervise::{Cause, NodeState, Phase, child};
 use tokio::sync::watch;
 
-use crate::storage::{node_records, stock_database};
+use crate::{
+    inspection::{Condition, Part},
+    storage::{node_records, stock_database},
+};
 
 /// Caches one inspection per node, until the node runs again or its files change.
 #[derive(Debug)]
@@ -69,16 +72,6 @@ struct Report {
 struct HardState {
     term: Term,
     commit: Index,
-}
-
-#[derive(Deserialize)]
-struct Part {
-    integrity: Integrity,
-}
-
-#[derive(Deserialize)]
-struct Integrity {
-    state: String,
 }
 
 impl Inspections {
@@ -173,11 +166,11 @@ fn inspect(
 fn evaluate(document: &[u8], is_stale: impl Fn(&LogPosition) -> bool) -> Outcome {
     let Ok(report) = serde_json::from_slice::<Report>(document) else { return Outcome::NotDamaged };
     // The database is missing, the log cannot rebuild it, and no peer has supplied a copy.
-    let is_lost = report.backend.integrity.state == "absent" && report.start.is_some();
+    let is_lost = report.backend.integrity.state == Condition::Absent && report.start.is_some();
     let parts = [report.wal, report.snapshots, report.backend];
     if is_lost
         || stock_database::is_outdated(document)
-        || parts.iter().any(|part| part.integrity.state == "corrupt")
+        || parts.iter().any(|part| part.integrity.state == Condition::Corrupt)
     {
         return Outcome::Damaged;
     }

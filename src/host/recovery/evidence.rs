@@ -7,12 +7,15 @@ use lineage::{Configuration, EntryId, LogPosition, LogState};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::storage::stock_database;
+use crate::{
+    inspection::{Condition, DirectoryKind, Part},
+    storage::stock_database,
+};
 
 /// The fields needed from the report.
 #[derive(Debug, Deserialize)]
 struct Document {
-    kind: String,
+    kind: DirectoryKind,
     member_id: Option<MemberId>,
     managed: Option<Managed>,
     last: Option<EntryId>,
@@ -43,17 +46,6 @@ struct Known {
     index: Index,
     voters: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Part {
-    integrity: Integrity,
-}
-
-#[derive(Debug, Deserialize)]
-struct Integrity {
-    state: String,
-    what: Option<String>,
 }
 
 /// The identity that the data directory must have.
@@ -126,18 +118,23 @@ pub(crate) fn evaluate(document: &[u8], own: ExpectedIdentity) -> DirEvidence {
 fn log(document: &Document, own: ExpectedIdentity, start: Index) -> LogState {
     let integrity = &document.wal.integrity;
     let what = || integrity.what.clone().unwrap_or_default();
-    match integrity.state.as_str() {
-        "intact" | "torn" => {}
-        "absent" if matches!(document.kind.as_str(), "absent" | "empty" | "etcd-node") => {
+    match integrity.state {
+        Condition::Intact | Condition::Torn => {}
+        Condition::Absent
+            if matches!(
+                document.kind,
+                DirectoryKind::Absent | DirectoryKind::Empty | DirectoryKind::EtcdNode
+            ) =>
+        {
             return LogState::Empty;
         }
-        "absent" => {
+        Condition::Absent => {
             return LogState::Foreign(format!(
                 "the data directory has no etcd-node WAL (kind: {})",
                 document.kind
             ));
         }
-        "corrupt" => return LogState::Corrupt(format!("the WAL is corrupt: {}", what())),
+        Condition::Corrupt => return LogState::Corrupt(format!("the WAL is corrupt: {}", what())),
         _ => return LogState::Unread(format!("cannot read the WAL: {}", what())),
     }
     if document.member_id.is_some_and(|found| found != own.member) {
@@ -169,12 +166,12 @@ fn log(document: &Document, own: ExpectedIdentity, start: Index) -> LogState {
         return LogState::Corrupt(text); // R17
     }
     // An image needs the database for the state before the log's first entry.
-    if document.backend.integrity.state != "intact" && start > Index::default() {
+    if document.backend.integrity.state != Condition::Intact && start > Index::default() {
         let text = format!("the database is lost, and the WAL only starts after index {start}");
         return LogState::Corrupt(text);
     }
     // Stock etcd does not rebuild a damaged database, so this log cannot be part of a quorum.
-    if own.is_stock && document.backend.integrity.state == "corrupt" {
+    if own.is_stock && document.backend.integrity.state == Condition::Corrupt {
         return LogState::Corrupt("the database is corrupt".to_owned());
     }
     let hard_state = document.hard_state.as_ref();

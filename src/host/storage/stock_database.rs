@@ -4,14 +4,16 @@ use base::Index;
 use lineage::EntryId;
 use serde::Deserialize;
 
+use crate::inspection::{Condition, DirectoryKind, Part};
+
 /// The fields needed from docs/etcd-node/inspect-json.md.
 #[derive(Deserialize)]
 struct Report {
-    kind: String,
+    kind: DirectoryKind,
     applied: Option<Index>,
     start: EntryId,
     snapshots: Snapshots,
-    backend: Backend,
+    backend: Part,
 }
 
 #[derive(Deserialize)]
@@ -24,23 +26,13 @@ struct File {
     name: String,
 }
 
-#[derive(Deserialize)]
-struct Backend {
-    integrity: Integrity,
-}
-
-#[derive(Deserialize)]
-struct Integrity {
-    state: String,
-}
-
 /// Whether an inspection shows a stock database that is behind its newest snapshot, with no received
 /// one to take its place.
 pub(crate) fn is_outdated(inspection: &[u8]) -> bool {
     serde_json::from_slice(inspection).is_ok_and(|report: Report| {
         let received = format!("{:016x}.snap.db", report.start.index.get());
-        report.kind == "go-etcd"
-            && report.backend.integrity.state == "intact"
+        report.kind == DirectoryKind::GoEtcd
+            && report.backend.integrity.state == Condition::Intact
             && report.applied.unwrap_or_default() < report.start.index
             && report.snapshots.other_files.iter().all(|file| file.name != received)
     })

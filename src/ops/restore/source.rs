@@ -13,6 +13,7 @@ use backup::{
 };
 use base::v2::V2Keys;
 use disk::{Disk, Open};
+use host::inspection::Condition;
 use rescue::RESCUE_ADVICE;
 use spec::{Binary, ClusterSpec, DataPaths};
 use supervise::child;
@@ -171,7 +172,7 @@ impl RestoreSource<'_> {
         let program = Binary::InTree.resolve(&environment.manager);
         let report = child::inspect(&program, dir, wal_dir.as_deref())?;
         let report: serde_json::Value = serde_json::from_slice(&report).map_err(io::Error::from)?;
-        if report["wal"]["integrity"]["state"] != "corrupt" {
+        if report["wal"]["integrity"]["state"] != Condition::Corrupt.as_str() {
             return Ok(());
         }
         Err(Failure::failed(format!(
