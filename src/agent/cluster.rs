@@ -8,7 +8,7 @@ pub(crate) mod summaries;
 pub(crate) mod task_board;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     path::PathBuf,
     sync::{
         Arc,
@@ -269,7 +269,7 @@ impl Learners {
     }
 }
 
-type AllowedDirs = FactCache<(u64, Option<PathBuf>), BTreeSet<PathBuf>>;
+type AllowedDirs = FactCache<(u64, Option<PathBuf>), ()>;
 
 /// The shared state of this host's backup tasks.
 #[derive(Debug, Default)]
@@ -284,8 +284,7 @@ pub(crate) struct Backups {
     pub(crate) refill_lock: tokio::sync::Mutex<()>,
     /// Limits concurrent operations on each backup directory.
     pub(crate) dirs: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
-    /// The directories that `agent.toml` allows, by applied index and resolved path, with the list of
-    /// those that have held a backup.
+    /// The directories that `agent.toml` allows, by applied index and resolved path.
     pub(crate) allowed: Arc<AllowedDirs>,
     /// The summaries of large backup directories.
     pub(crate) summaries: Arc<Summaries>,

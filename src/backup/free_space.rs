@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// A [`WatchedDisk`] checks the free space at least once for this many bytes of a file.
 const CHECK_BYTES: u64 = 1 << 20;
 
-/// Checks that `bytes` can be written to a directory, creating it if necessary.
+/// Checks that `bytes` can be written to an existing directory.
 ///
 /// # Errors
 /// `StorageFull` if there is not enough space.
@@ -24,9 +24,8 @@ pub fn require_free_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result
     Err(io::Error::new(io::ErrorKind::StorageFull, no_space(dir, bytes)))
 }
 
-/// Returns how many bytes may be written to a directory, creating it if necessary.
+/// Returns how many bytes may be written to an existing directory.
 pub fn free_space(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
-    disk.create_dir_all(dir)?;
     Ok(disk.free_bytes(dir)?.saturating_sub(DISK_RESERVE))
 }
 

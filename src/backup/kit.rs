@@ -300,8 +300,7 @@ impl Store {
         file.write_at(content, 0)?;
         file.sync()?;
         drop(file);
-        // The draft has shown that the store's directory exists.
-        self.disk.create_dir_all(&self.dir().join(KITS_DIR))?;
+        self.create_below(KITS_DIR)?;
         self.disk.rename(&draft, &self.dir().join(name))
     }
 }

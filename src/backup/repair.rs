@@ -232,7 +232,7 @@ impl Refill<'_> {
     /// Copies a snapshot to a temporary file. Backups may be taken and pruned meanwhile.
     pub fn download(&self, id: BackupId) -> io::Result<Manifest> {
         let (to, part) = (&self.target.store, self.download_path());
-        to.disk.create_dir_all(to.dir())?;
+        to.create()?;
         self.discard_download()?;
         let bytes = self.catalog.route_of(id).map_or(0, |route| route.manifest.stored.bytes);
         require_free_space(&*to.disk, to.dir(), bytes)?;

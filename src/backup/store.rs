@@ -12,6 +12,7 @@ mod downloads;
 mod files;
 mod names;
 mod remote;
+mod root;
 mod snapshots;
 mod survey;
 #[cfg(test)]
@@ -49,6 +50,7 @@ use crate::{delta::DeltaId, free_space::WatchedDisk, keyring::Keyring, meter::Me
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     dir: PathBuf,
+    root: root::Root,
     bucket: Option<Bucket>,
     /// Set if the files are read through an agent.
     remote: Option<Arc<dyn RemoteFiles>>,
@@ -94,8 +96,8 @@ impl Store {
 
     fn in_dir(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         let (keyring, unmergeable) = (Keyring::default(), Arc::default());
-        let meter = Meter::default();
-        Self { disk, dir, bucket: None, remote: None, downloads: None, meter, keyring, unmergeable }
+        let (meter, root, downloads) = (Meter::default(), root::Root::default(), None);
+        Self { disk, dir, root, bucket: None, remote: None, downloads, meter, keyring, unmergeable }
     }
 
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {

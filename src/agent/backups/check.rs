@@ -46,7 +46,7 @@ pub(crate) async fn check(
     };
     let checked = async {
         let dirs = desired.to.iter().chain(&desired.scratch);
-        try_join_all(dirs.map(|dir| is_usable(cluster, dir, None))).await?;
+        try_join_all(dirs.map(|dir| is_usable(cluster, dir))).await?;
         if !is_operator {
             return Ok(String::new());
         }

@@ -168,8 +168,8 @@ async fn replace_in(
     let (disk, scratch, backup) = (dirs.disk(), dirs.scratch.clone(), backup.clone());
     let _no_refill = dirs.cluster.backups.refill_lock.lock().await;
     let _guard = dirs.cluster.backups.lock.lock().await;
+    dirs.create_scratch().await?;
     let replaced = with_refill(dirs, store, &catalog, move |refill| {
-        disk.create_dir_all(&scratch)?;
         refill.replace_contradicted(&backup, &Scratch::new(disk, scratch)?)
     });
     Ok(replaced.await??)

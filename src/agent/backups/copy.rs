@@ -89,7 +89,11 @@ pub(super) async fn fetch_last(
     for store in &dirs.stores {
         let (dir, owned) = (store.dir(), store.clone());
         let fetched = match dirs.work(dir, move || owned.find(id)).await {
-            Ok(Some(_)) => continue,
+            Ok(Some(_)) => {
+                // The host that took the backup shares this directory, or a refill was faster.
+                dirs.remember(store).await;
+                continue;
+            }
             Ok(None) => tokio::select! {
                 biased;
                 () = until_own_backup(dirs), if dirs.spec.copy_rate.is_some() => {

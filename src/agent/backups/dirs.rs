@@ -4,7 +4,6 @@
 //! keep the backup from the others, and never blocks the agent's async threads.
 
 use std::{
-    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -33,8 +32,6 @@ pub(super) const BYTES_A_SECOND: u64 = 1 << 20;
 const AT_ONCE: usize = 3;
 /// The default scratch directory, under the first usable backup directory.
 pub(super) const SCRATCH: &str = "scratch";
-/// The file in the state directory that lists the directories that have held a backup.
-const KNOWN: &str = "backup-folders";
 
 /// When a directory is checked against `agent.toml`, which resolves every path named there.
 #[derive(Debug, Clone, Copy)]
@@ -87,14 +84,12 @@ impl BackupDirs {
         let state = cluster.control.state();
         let none = if state.awaits_restore { Refusal::AwaitsRestore } else { Refusal::NoCluster };
         let lineage = state.serving_lineage().ok_or(none)?;
-        let (uuid, disk) = (lineage.uuid.to_string(), &cluster.host.settings.disk);
+        let uuid = lineage.uuid.to_string();
         let keyring = keyring(cluster, &desired).await?;
         let evaluated = desired.to.iter().map(|to| async {
             let store =
-                Store::new(disk.clone(), to, &spec.name, &uuid).with_keyring(keyring.clone());
-            // A staging directory has no disk of its own that could be unmounted.
-            let mounted = Some(store.dir()).filter(|_| !desired.is_staging);
-            let usable = check_usable(cluster, to, mounted, check).await;
+                open(cluster, &desired, to, &spec.name, &uuid).with_keyring(keyring.clone());
+            let usable = check_usable(cluster, to, Some(store.clone()), check).await;
             usable.map(|()| (to.clone(), store))
         });
         let (mut dirs, mut faults) = (Vec::new(), Vec::new());
@@ -154,7 +149,7 @@ impl BackupDirs {
         loop {
             tokio::time::sleep(HUNG_PAUSE).await;
             if let Err(error @ BackupError::Transient(Transient::PathTimeout { .. })) =
-                is_usable(&self.cluster, directory, None).await
+                is_usable(&self.cluster, directory).await
             {
                 return error;
             }
@@ -186,6 +181,17 @@ impl BackupDirs {
         self.scratch.join(format!("{}-{cluster}-{name}", self.host))
     }
 
+    /// Creates the scratch directory, unless it is on the disk of a directory that has disappeared.
+    pub(super) async fn create_scratch(&self) -> Result<(), BackupError> {
+        let sibling = self.stores.iter().find(|it| it.dir().parent() == self.scratch.parent());
+        let (sibling, disk, scratch) = (sibling.cloned(), self.disk(), self.scratch.clone());
+        self.work(&self.scratch, move || {
+            sibling.map(|it| it.exists()).transpose()?;
+            disk.create_dir_all(&scratch)
+        })
+        .await
+    }
+
     /// Removes the temporary files of an earlier attempt. The caller must hold `backups.lock`.
     pub(super) async fn clear_temporary(&self) -> Result<(), BackupError> {
         let files =
@@ -206,63 +212,53 @@ impl BackupDirs {
     /// Records that a directory holds a backup. If it disappears later, its disk is assumed to be
     /// unmounted.
     pub(super) async fn remember(&self, store: &Store) {
-        let (disk, file) = (self.disk(), self.cluster.host.settings.state_dir.join(KNOWN));
-        let dir = store.dir().to_owned();
-        let noted = tokio::task::spawn_blocking(move || {
-            let mut known = known(&*disk, &file)?;
-            if !known.insert(dir) {
-                return Ok(());
-            }
-            disk::replace_checked(&*disk, &file, &serde_json::to_vec(&known)?)
-        });
-        if let Ok(Err(error)) = noted.await {
+        let store = store.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.remember()).await {
             tracing::warn!("cannot save the list of backup directories: {error}");
         }
     }
 }
 
-fn known(disk: &dyn Disk, file: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    let content = disk::read_checked(disk, file).map_err(io::Error::other)?;
-    Ok(content.map(|content| serde_json::from_slice(&content)).transpose()?.unwrap_or_default())
+/// A cluster's subdirectory in one of `[backup] to`.
+pub(super) fn open(
+    cluster: &AgentContext,
+    desired: &BackupSpec,
+    to: &Path,
+    name: &str,
+    uuid: &str,
+) -> Store {
+    let settings = &cluster.host.settings;
+    let store = Store::new(settings.disk.clone(), to, name, uuid);
+    // A staging directory has no disk of its own that could be unmounted.
+    if desired.is_staging { store } else { store.registered_in(&settings.state_dir) }
 }
 
-/// Checks that a directory is allowed and writable. `backups` is this cluster's subdirectory, which
-/// must exist if it has held a backup before.
-pub(super) async fn is_usable(
-    cluster: &Arc<AgentContext>,
-    dir: &Path,
-    backups: Option<&Path>,
-) -> Result<(), BackupError> {
-    check_usable(cluster, dir, backups, Check::Full).await
+/// Checks that a directory is allowed and writable.
+pub(super) async fn is_usable(cluster: &AgentContext, dir: &Path) -> Result<(), BackupError> {
+    check_usable(cluster, dir, None, Check::Full).await
 }
 
+/// `backups` is this cluster's subdirectory, which must not have disappeared.
 async fn check_usable(
     cluster: &AgentContext,
     dir: &Path,
-    backups: Option<&Path>,
+    backups: Option<Store>,
     check: Check,
 ) -> Result<(), BackupError> {
     let (allowed, applied) = (cluster.backups.allowed.clone(), cluster.control.state().applied);
-    let (host, to, backups) = (cluster.host.clone(), dir.to_owned(), backups.map(Path::to_owned));
+    let (host, to) = (cluster.host.clone(), dir.to_owned());
     let work = move || -> Result<(), BackupError> {
-        let (settings, file) = (&host.settings, host.settings.state_dir.join(KNOWN));
-        let derive = || -> Result<BTreeSet<PathBuf>, BackupError> {
-            host.desired.permits_backup(&to).map_err(BackupError::not_allowed)?;
-            Ok(known(&*settings.disk, &file)?)
-        };
-        let known = match check {
-            Check::Full => derive()?,
+        let permits = || host.desired.permits_backup(&to).map_err(BackupError::not_allowed);
+        match check {
+            Check::Full => permits()?,
             Check::IfChanged => {
                 let resolved = to.ancestors().find_map(|it| it.canonicalize().ok());
-                let paths = vec![file.clone(), to.clone()];
-                allowed.get(paths, (applied, resolved), settings.clock.wall(), derive)?
+                let now = host.settings.clock.wall();
+                allowed.get(vec![to.clone()], (applied, resolved), now, permits)?;
             }
-        };
-        let gone = backups.filter(|it| known.contains(it) && !it.exists());
-        let failure = gone
-            .map(Failure::DirectoryGone)
-            .or_else(|| disk::not_writable(&to).map(Failure::NotWritable));
-        failure.map_or(Ok(()), |failure| Err(failure.into()))
+        }
+        backups.map(|it| it.exists()).transpose()?;
+        disk::not_writable(&to).map_or(Ok(()), |why| Err(Failure::NotWritable(why).into()))
     };
     in_dir(cluster, dir, CHECK_MAX, move || Ok(work())).await?
 }

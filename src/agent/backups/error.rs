@@ -107,11 +107,6 @@ pub(crate) enum Failure {
     NoSpace { path: PathBuf, bytes: u64 },
     #[error("{0}")]
     NotWritable(String),
-    #[error(
-        "backup directory {path} has disappeared. Check that its disk is mounted. To start with an empty directory, run `mkdir {path}`",
-        path = .0.display()
-    )]
-    DirectoryGone(PathBuf),
     #[error("{}", .0.join("; "))]
     Directories(Vec<String>),
     #[error("{}", .0.join("; "))]

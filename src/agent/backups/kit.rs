@@ -162,7 +162,7 @@ async fn update(
     }
     let disk = cluster.host.settings.disk.clone();
     let store = match to {
-        Destination::Directory(dir) if dirs::is_usable(cluster, dir, None).await.is_err() => {
+        Destination::Directory(dir) if dirs::is_usable(cluster, dir).await.is_err() => {
             return Ok(KitReport::default());
         }
         Destination::Directory(dir) => Store::new(disk, dir, &kit.cluster, &kit.uuid),

@@ -21,7 +21,7 @@ impl Leftovers {
         let Ok(_guard) = dirs.cluster.backups.lock.try_lock() else { return };
         for scratch in current.union(&self.0) {
             let there = BackupDirs { scratch: scratch.clone(), ..dirs.clone() };
-            if is_usable(&dirs.cluster, scratch, None).await.is_ok()
+            if is_usable(&dirs.cluster, scratch).await.is_ok()
                 && let Err(error) = there.clear_temporary().await
             {
                 tracing::warn!("cannot remove temporary files in {}: {error}", scratch.display());

@@ -130,7 +130,7 @@ async fn check(
     };
     match to {
         Destination::Directory(dir) => {
-            dirs::is_usable(cluster, dir, None).await?;
+            dirs::is_usable(cluster, dir).await?;
             let path = dir.clone();
             let work = move || backup::stores_below(&disk, &path).map(work);
             dirs::in_dir(cluster, dir, CHECK_MAX, work).await

@@ -184,6 +184,7 @@ async fn receive(
 ) -> Result<Received, BackupError> {
     let cluster = &dirs.cluster;
     let client = client(cluster, launch)?;
+    dirs.create_scratch().await?;
     let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
     let free_space = dirs.work(&dirs.scratch, move || free_space(&*disk, &scratch)).await?;
     let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;

@@ -373,6 +373,7 @@ async fn unpack(
     revision: i64,
 ) -> Result<(), Fault> {
     dirs.clear_temporary().await.map_err(Fault::OfHost)?;
+    dirs.create_scratch().await.map_err(Fault::OfHost)?;
     let (packed, what, to) = (store.watched(), manifest.clone(), dirs.temporary("verified.db"));
     let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
     let unpack = dirs.work_on(&dirs.scratch, manifest.snapshot.bytes, move || {

@@ -87,7 +87,6 @@ impl Store {
             bucket.objects().put(&bucket.key(&name), content.into())?;
         } else {
             let draft = self.dir().join(format!("binary.{writer}.new"));
-            // The draft shows that the store's directory exists, so that its disk is mounted.
             let file = self.disk.open(&draft, Open::Create)?;
             let written = file.set_len(0).and_then(|()| file.write_at(&content, 0));
             if let Err(error) = written.and_then(|()| file.sync()) {
@@ -95,7 +94,7 @@ impl Store {
                 return Err(error);
             }
             drop((file, content));
-            self.disk.create_dir_all(&self.dir().join(DIR))?;
+            self.create_below(DIR)?;
             self.disk.rename(&draft, &self.dir().join(&name))?;
         }
         match self.read_binary(path, &sha256) {

@@ -70,7 +70,7 @@ impl Store {
     /// Returns the temporary path for a new backup, after removing this host's earlier unfinished
     /// files.
     pub fn begin(&self, id: BackupId, host: &str) -> io::Result<PathBuf> {
-        self.disk.create_dir_all(self.on_disk()?)?;
+        self.create()?;
         let own = format!("{PART}{host}");
         for name in self.names()?.into_keys().filter(|name| name.ends_with(&own)) {
             self.remove_file(&name)?;

@@ -114,8 +114,11 @@ impl<'a> Destination<'a> {
             } else {
                 let dir = std::path::absolute(to)?;
                 runner.require_lasting(&dir)?;
-                let found = disk.create_dir_all(&dir).and_then(|()| backup::stores_in(disk, &dir));
-                (Store::new(disk.clone(), &dir, name, uuid), dir, found)
+                let store = Store::new(disk.clone(), &dir, name, uuid);
+                // Once the subdirectory has been seen, this run does not create it again.
+                let seen = disk.create_dir_all(&dir).and_then(|()| store.exists());
+                let found = seen.and_then(|_| backup::stores_in(disk, &dir));
+                (store, dir, found)
             };
         let found = found.map_err(|error| unusable(&root, &error, runner))?;
         if found.iter().any(|it| it.dir() == root) {
