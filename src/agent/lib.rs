@@ -65,7 +65,7 @@ pub use accounts::{
 };
 pub use api::service::LOG_VERSION;
 pub use backups::{
-    catalog::{AgentFiles, for_summary},
+    catalog::{AgentFiles, for_summary, has_unreadable},
     notes::{earlier_backups, v2_warning},
     v2_keys::read_v2_keys,
 };

@@ -21,7 +21,7 @@ mod unmanaged;
 
 pub use binaries::{BINARY_BYTES_MAX, binary_digest};
 pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
-pub use discover::{all_stores_in, stores_at, stores_below, stores_in};
+pub use discover::{stores_at, stores_below, stores_in};
 pub use documents::Backup;
 pub(crate) use downloads::Cache;
 pub(crate) use files::{NOT_READ_BACK, if_found};

@@ -37,7 +37,7 @@ use self::{
     epoch::{check_epoch, check_time},
     on_host::Snapshot,
     source::{Readable, RestoreSource, rehearse},
-    warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
+    warnings::{confirm_incomplete, confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
     catalog::{
@@ -159,6 +159,7 @@ async fn restore_cluster(
     let host = agent.hello(HelloRequest {}).await?.into_inner().host;
     let is_remote = !host.is_empty() && !host::is_local(&host);
     let (source, file) = Box::pin(job.prepare(source, &mut agent, is_remote, reporter)).await?;
+    confirm_incomplete(&source, &backups, arguments, reporter)?;
     if is_remote && arguments.dry_run {
         upload::check(&mut agent, source.bytes()).await?;
     } else if is_remote && !matches!(file, Some(Snapshot::OnHost(_))) {

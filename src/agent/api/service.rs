@@ -380,7 +380,7 @@ impl Agent for Service {
                 "listing a given directory requires the operator role",
             ));
         }
-        backups::catalog::list(&self.router.cluster, request).await.map(Response::new)
+        backups::catalog::list(&self.router.cluster, request).await
     }
 
     async fn read_backup_file(

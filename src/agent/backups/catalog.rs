@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use backup::{Catalog, ListedLocation};
 use futures::future::join_all;
 use tokio::{runtime::Handle, time::timeout};
-use tonic::{Code, Request, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
     BackupLocation, DescribeDeltasRequest, DescribeDeltasResponse, ListBackupsRequest,
     ListBackupsResponse, ReadBackupFileRequest, ReadBackupFileResponse, StoreListing,
@@ -32,6 +32,8 @@ const LIST_MAX: Duration = Duration::from_secs(7);
 
 /// The header that asks `ListBackups` for a summary. Older agents ignore it and list every file.
 const SUMMARY: &str = "etcd-manager-summary";
+/// The header of a listing that lacks a directory which is present, but cannot be read.
+const UNREADABLE: &str = "etcd-manager-unreadable";
 
 /// The listings of this cluster's backups.
 #[derive(Debug)]
@@ -48,6 +50,20 @@ pub(crate) struct Gathered {
 pub fn for_summary(mut request: Request<ListBackupsRequest>) -> Request<ListBackupsRequest> {
     request.metadata_mut().insert(SUMMARY, MetadataValue::from_static("1"));
     request
+}
+
+/// Whether a host has a directory that cannot be read. Older agents do not report that.
+#[must_use]
+pub fn has_unreadable(response: &Response<ListBackupsResponse>) -> bool {
+    response.metadata().contains_key(UNREADABLE)
+}
+
+fn respond(listing: ListBackupsResponse, has_unreadable: bool) -> Response<ListBackupsResponse> {
+    let mut response = Response::new(listing);
+    if has_unreadable {
+        response.metadata_mut().insert(UNREADABLE, MetadataValue::from_static("1"));
+    }
+    response
 }
 
 /// A request to another agent.
@@ -90,7 +106,7 @@ async fn gather_paced(
         local::list(cluster, stores, detail, None),
         ask(cluster, hosts, stores, detail)
     );
-    let (mut sources, mut problems) = own;
+    let local::Listed { mut sources, mut problems, .. } = own;
     let spec = cluster.spec().ok().flatten();
     let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
         // A missing key is reported when a file is read.
@@ -122,7 +138,7 @@ async fn gather_paced(
 pub(crate) async fn list(
     cluster: &AgentContext,
     request: Request<ListBackupsRequest>,
-) -> Result<ListBackupsResponse, Status> {
+) -> Result<Response<ListBackupsResponse>, Status> {
     let detail =
         if request.metadata().contains_key(SUMMARY) { Detail::Summary } else { Detail::Files };
     let request = request.into_inner();
@@ -132,7 +148,9 @@ pub(crate) async fn list(
         Some(host) if host != own_name => {
             let request =
                 with_detail(ListBackupsRequest { host: Some(host.clone()), ..request }, detail);
-            return Ok(agent_of(cluster, &host)?.list_backups(request).await?.into_inner());
+            let response = agent_of(cluster, &host)?.list_backups(request).await?;
+            let has_unreadable = has_unreadable(&response);
+            return Ok(respond(response.into_inner(), has_unreadable));
         }
         Some(_) => Vec::new(),
         None => other_hosts(cluster),
@@ -141,7 +159,7 @@ pub(crate) async fn list(
         local::list(cluster, stores, detail, request.directories.as_ref()),
         ask(cluster, &hosts, stores, detail)
     );
-    let (sources, mut problems) = own;
+    let local::Listed { sources, mut problems, mut has_unreadable } = own;
     let mut locations = Vec::new();
     for ListedLocation { store, inventory } in &sources {
         locations.push(BackupLocation {
@@ -153,12 +171,15 @@ pub(crate) async fn list(
         });
     }
     for answer in others {
+        has_unreadable |= answer.has_unreadable;
         locations.extend(answer.listing.locations);
         problems.extend(answer.listing.problems);
     }
     let clock_warnings = cluster.clock_warnings();
     let answered_ms = cluster.now_ms();
-    Ok(ListBackupsResponse { locations, problems, clock_warnings, received_ms, answered_ms })
+    let listing =
+        ListBackupsResponse { locations, problems, clock_warnings, received_ms, answered_ms };
+    Ok(respond(listing, has_unreadable))
 }
 
 /// Answers `ReadBackupFile`, for this host or by asking another.
@@ -227,6 +248,7 @@ struct Answer {
     /// `None` if the host did not answer.
     agent: Option<AgentClient<Channel>>,
     listing: ListBackupsResponse,
+    has_unreadable: bool,
 }
 
 async fn ask(
@@ -241,7 +263,7 @@ async fn ask(
         ask_one(cluster, host, stores, detail).await.unwrap_or_else(|status| {
             let problem = format!("cannot list the backups on {host}: {}", describe(&status));
             let listing = ListBackupsResponse { problems: vec![problem], ..Default::default() };
-            Answer { agent: None, listing }
+            Answer { agent: None, listing, has_unreadable: false }
         })
     });
     join_all(answers).await
@@ -265,10 +287,10 @@ async fn ask_one(
     let listing = timeout(LIST_MAX, agent.list_backups(with_detail(request, detail)))
         .await
         .map_err(late)??;
-    let listing = listing.into_inner();
+    let (has_unreadable, listing) = (has_unreadable(&listing), listing.into_inner());
     let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
     let took = clock.now().saturating_duration_since(started);
     let reading = Reading { requested_ms, took, received_ms, answered_ms };
     cluster.clocks.note(host, clock.now(), reading.ahead_ms());
-    Ok(Answer { agent: Some(agent), listing })
+    Ok(Answer { agent: Some(agent), listing, has_unreadable })
 }

@@ -10,12 +10,20 @@ use plan::{Observation, Process};
 use spec::ClusterSpec;
 
 /// Returns one warning line for each earlier cluster with this name that has backups, to show
-/// before an empty cluster is created. Blocks. Locations that cannot be listed are skipped; the
+/// before an empty cluster is created. Blocks. Destinations that cannot be listed are skipped; the
 /// probes of `[backup]` report them.
 #[must_use]
 pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Bucket]) -> String {
     let directories = spec.backup.iter().flat_map(|desired| &desired.to);
-    let directories = directories.flat_map(|to| stores_in(disk, to).unwrap_or_default());
+    let found = directories.flat_map(|to| {
+        let found = stores_in(disk, to, Some(&spec.name)).unwrap_or_default();
+        found.into_iter().map(move |it| it.map_err(|error| (to.display(), error)))
+    });
+    let (directories, unreadable): (Vec<_>, Vec<_>) = found.partition(Result::is_ok);
+    let unreadable = unreadable.into_iter().filter_map(Result::err).map(|(to, error)| {
+        format!("warning: cannot list {to}: {error}. It may have backups of an earlier cluster, and `apply` creates an EMPTY one\n")
+    });
+    let directories = directories.into_iter().flatten();
     let objects = buckets.iter().flat_map(|bucket| stores_at(disk, bucket).unwrap_or_default().0);
     let stores = directories.chain(objects).filter(|store| store.is_named(&spec.name));
     let mut clusters: BTreeMap<String, Vec<ListedLocation>> = BTreeMap::new();
@@ -31,7 +39,7 @@ pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Buck
             spec.name, latest.revision
         ))
     });
-    lines.collect()
+    lines.chain(unreadable).collect()
 }
 
 /// A warning if any node serves API v2, according to the spec or its running configuration.

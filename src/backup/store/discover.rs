@@ -13,38 +13,44 @@ use crate::delta::DeltaId;
 
 /// Finds the stores of all clusters in `to` and its immediate subdirectories.
 ///
+/// A subdirectory that cannot be read is an error in the result if it is named after `cluster`.
+/// Others may belong to other users, and are skipped. Without `cluster`, it is skipped only if
+/// clusters were found, and all have other names.
+///
 /// # Errors
 /// `to` itself cannot be read.
-pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
-    let itself = Store::in_dir(disk.clone(), to.to_owned());
-    let stores = std::iter::once(itself).chain(stores_below(disk, to)?);
-    // Skip unreadable subdirectories, which may belong to other users.
+pub fn stores_in(
+    disk: &Arc<dyn Disk>,
+    to: &Path,
+    cluster: Option<&str>,
+) -> io::Result<Vec<io::Result<Store>>> {
+    let is_wanted = |name: &str| cluster.is_some() && cluster_of(name) == cluster;
+    // A symbolic link is not listed as a directory.
+    let below = disk.list(to)?.into_iter().filter(|it| it.is_dir || is_wanted(&it.name));
     let is_ours = |name: &String| id_of(name).is_some() || name.parse::<DeltaId>().is_ok();
-    Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
+    let (mut found, mut unreadable) = (Vec::new(), Vec::new());
+    for dir in std::iter::once(to.to_owned()).chain(below.map(|it| it.path)) {
+        let store = Store::in_dir(disk.clone(), dir);
+        match store.files() {
+            Ok(files) => found.extend(files.keys().any(is_ours).then_some(store)),
+            Err(error) if store.dir() == to => return Err(error),
+            Err(error) => unreadable.push((store.directory_name().to_owned(), error)),
+        }
+    }
+    unreadable.retain(|(name, _)| match (cluster, cluster_of(name)) {
+        (None, Some(own)) => found.is_empty() || found.iter().any(|it| it.is_named(own)),
+        _ => is_wanted(name),
+    });
+    let errors = unreadable
+        .into_iter()
+        .map(|(name, error)| Err(io::Error::new(error.kind(), format!("{name}: {error}"))));
+    Ok(found.into_iter().map(Ok).chain(errors).collect())
 }
 
 /// A store for each subdirectory of `to`. They are not listed, so they may hold no backups.
 pub fn stores_below(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
     let dirs = disk.list(to)?.into_iter().filter(|item| item.is_dir);
     Ok(dirs.map(|item| Store::in_dir(disk.clone(), item.path)).collect())
-}
-
-/// Like [`stores_in`], for a caller that selects the latest cluster of a name. It must not take a
-/// predecessor only because the successor's directory is unreadable.
-///
-/// # Errors
-/// Also if a cluster's directory cannot be read, unless only clusters with other names were found.
-pub fn all_stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
-    let found = stores_in(disk, to)?;
-    for item in disk.list(to)?.into_iter().filter(|item| item.is_dir) {
-        let Some(cluster) = cluster_of(&item.name) else { continue };
-        if (found.is_empty() || found.iter().any(|store| store.is_named(cluster)))
-            && let Err(error) = Store::in_dir(disk.clone(), item.path).files()
-        {
-            return Err(io::Error::new(error.kind(), format!("{}: {error}", item.name)));
-        }
-    }
-    Ok(found)
 }
 
 /// Like [`stores_in`], for an object store. Prefixes are selected by name and are not listed. Also

@@ -1,6 +1,9 @@
 //! Tests of storing backups, with damaged files and power cuts.
 
-use std::{collections::BTreeMap, io::ErrorKind};
+use std::{
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+};
 
 use disk::{Open, sim::SimDisk};
 use sha2::{Digest, Sha256};
@@ -85,14 +88,14 @@ fn a_stored_backup_is_listed_and_unpacks_unchanged() {
     assert_eq!(read("/scratch/out.db"), read(SNAPSHOT));
     let again = store.unpack(&manifest, "/scratch/out.db".as_ref()).unwrap_err();
     assert_eq!(again.kind(), ErrorKind::AlreadyExists);
-    let found = stores_in(&store.disk, "/backups".as_ref()).unwrap();
+    let found = stores_in(&store.disk, "/backups".as_ref(), None).unwrap();
     assert_eq!(found.len(), 1);
     store.remove(id).unwrap();
     assert_eq!((store.list().unwrap(), store.names().unwrap()), (vec![], BTreeMap::new()));
 }
 
 #[test]
-fn an_unreadable_directory_is_skipped_only_if_another_cluster_was_found() {
+fn an_unreadable_directory_is_skipped_only_if_it_is_of_another_cluster() {
     let disk = SimDisk::new();
     let taken = snapshot(&disk);
     let store = store(&disk);
@@ -102,13 +105,17 @@ fn an_unreadable_directory_is_skipped_only_if_another_cluster_was_found() {
         disk.create_dir_all(&dir).unwrap();
         disk.fail_open(&dir);
     };
-    let found = || all_stores_in(&store.disk, "/backups".as_ref()).map(|all| all.len());
+    let find = |cluster| stores_in(&store.disk, "/backups".as_ref(), cluster).unwrap();
+    let found = || find(None).into_iter().collect::<io::Result<Vec<_>>>().map(|all| all.len());
+    let readable = |cluster| Vec::from_iter(find(Some(cluster)).iter().map(Result::is_ok));
     add_unreadable("lost+found");
     add_unreadable("other-0123abcd");
     assert_eq!(found().unwrap(), 1);
+    assert_eq!([readable("shop"), readable("other")], [vec![true], vec![true, false]]);
     let successor = format!("{}-0123abcd", cluster_of(store.directory_name()).unwrap());
     add_unreadable(&successor);
     assert!(found().unwrap_err().to_string().contains(&successor));
+    assert_eq!(readable("shop"), [true, false], "the readable one is still found");
     store.remove(id).unwrap();
     assert!(found().is_err(), "the destination must not look empty");
 }

@@ -1,17 +1,16 @@
 //! Finds the backups of a cluster: in this machine's directories and the object stores, which needs no agent, and on the other hosts.
 
 mod agents;
+mod reader;
 
 use std::{
     collections::BTreeMap,
-    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use backup::{Catalog, Keyring, ListedLocation, Scratch, Store};
-use bucket::{Bucket, Credentials};
+use backup::{Catalog, ListedLocation, Scratch};
 use host::{is_local, remote_hosts};
 use spec::{ClusterSpec, StoreUrl};
 use tonic::transport::Channel;
@@ -19,6 +18,7 @@ use wire::agentpb::{
     ListBackupsRequest, RecordDeltasRequest, StoreListing, agent_client::AgentClient,
 };
 
+use self::reader::Reader;
 use super::jobs;
 use crate::{
     connect::{
@@ -27,7 +27,6 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, USAGE},
-    provision::workstation::copies_of,
     reporter::Reporter,
 };
 
@@ -83,6 +82,7 @@ pub struct Listing {
     pub sources: Vec<ListedLocation>,
     /// Errors from the locations that could not be listed.
     problems: Vec<Failure>,
+    has_unreadable: bool,
     /// The hosts whose clocks the agents know to be wrong.
     clock_warnings: Vec<String>,
     /// The name and the UUID of the cluster on record.
@@ -104,6 +104,8 @@ pub struct ClusterBackups {
     pub(crate) of_other_clusters: Vec<ListedLocation>,
     /// The spec's `keep-deltas`, if deltas are enabled and the listing was made from that spec.
     pub(crate) keep_deltas: Option<Duration>,
+    /// Whether a directory is present but cannot be read, so that it may have later states.
+    pub(crate) has_unreadable: bool,
 }
 
 impl Listing {
@@ -149,6 +151,7 @@ impl Listing {
             clock_warnings: self.clock_warnings,
             of_other_clusters: Vec::new(),
             keep_deltas: self.keep_deltas,
+            has_unreadable: self.has_unreadable,
         })
     }
 }
@@ -266,7 +269,7 @@ fn listed_in(
     let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
         Some(Ok(url)) => reader.object_store(&url, reporter),
         Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
-        None => reader.dir(from),
+        None => reader.dir(from).into_iter().collect(),
     };
     let sources = sources?;
     let is_shared = |source: &&ListedLocation| {
@@ -297,13 +300,15 @@ async fn listed_everywhere(
         ..Listing::default()
     };
     let Some(backup_spec) = &spec.backup else { return Ok(listing) };
-    let reader =
-        Reader { cluster: Some(&spec.name), ..Reader::new(backup_source, Some(spec), environment) };
+    let mut reader = Reader::new(backup_source, Some(spec), environment);
+    reader.cluster = Some(&spec.name);
     let is_workstation = is_workstation(spec);
     let mut unreadable = Vec::new();
     for to in &backup_spec.to {
         if to.exists() {
-            reader.dir(to).map_or_else(|it| unreadable.push(it), |it| listing.sources.extend(it));
+            for found in reader.dir(to) {
+                found.map_or_else(|it| unreadable.push(it), |it| listing.sources.push(it));
+            }
         } else if !backup_spec.is_staging && !is_workstation {
             let to = to.display();
             reporter.error(&format!(
@@ -311,9 +316,12 @@ async fn listed_everywhere(
             ));
         }
     }
-    let has_stores = ask_agents(&mut listing, spec, backup_source, agent, environment).await;
-    // A workstation may mount a directory that only the agents can read.
-    if !is_workstation || listing.sources.is_empty() || !listing.problems.is_empty() {
+    let answered = ask_agents(&mut listing, spec, backup_source, agent, environment).await;
+    let has_stores = answered == Answered::Everything;
+    // This machine may have a directory that only the agents can read.
+    let is_covered = answered != Answered::Nothing;
+    listing.has_unreadable |= !is_covered && !unreadable.is_empty();
+    if !is_covered || listing.sources.is_empty() || !listing.problems.is_empty() {
         listing.problems.splice(..0, unreadable);
     }
     for url in backup_spec.stores.iter().filter(|_| !has_stores) {
@@ -337,17 +345,26 @@ async fn listed_everywhere(
     listing.report(reporter)
 }
 
-/// Adds what the agents list. Returns whether that includes the object stores.
+/// What the agents have listed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answered {
+    /// At most the directories of other hosts.
+    Nothing,
+    Directories,
+    /// The object stores too.
+    Everything,
+}
+
+/// Adds what the agents list.
 async fn ask_agents(
     listing: &mut Listing,
     spec: &ClusterSpec,
     backup_source: &BackupSource,
     agent: Result<AgentClient<Channel>, Failure>,
     environment: &Environment,
-) -> bool {
+) -> Answered {
     // A workstation usually lacks the credentials of the hosts.
     let wants_stores = is_workstation(spec) && backup_source.credentials_file.is_none();
-    let mut has_stores = false;
     let needs_agent = backup_source.agent_options.agent.is_some() || !remote_hosts(spec).is_empty();
     if needs_agent || agent.is_ok() {
         let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
@@ -367,7 +384,10 @@ async fn ask_agents(
             agents::extend(listing, &mut agent, request, environment).await.map(|()| true)
         };
         match listed_by_agents.await {
-            Ok(is_group) => has_stores = is_group && wants_stores,
+            Ok(true) if wants_stores => return Answered::Everything,
+            // A workstation's directories are the hosts' too, whether or not those form a group.
+            Ok(is_group) if is_group || is_workstation(spec) => return Answered::Directories,
+            Ok(_) => {}
             Err(_) if !needs_agent => {}
             Err(Failure { code, text, .. }) => {
                 let text = format!("cannot list the backups on the other hosts: {text}");
@@ -375,7 +395,7 @@ async fn ask_agents(
             }
         }
     }
-    has_stores
+    Answered::Nothing
 }
 
 pub async fn spec_of(backup_source: &BackupSource) -> Result<ClusterSpec, Failure> {
@@ -386,108 +406,4 @@ pub async fn spec_of(backup_source: &BackupSource) -> Result<ClusterSpec, Failur
         return Err(Failure::new(USAGE, text));
     }
     Ok(spec)
-}
-
-/// Lists locations using the credentials and keys from the command line, or else from the spec.
-struct Reader<'a> {
-    environment: &'a Environment,
-    credentials_file: Option<PathBuf>,
-    keyring: Keyring,
-    /// Only list clusters with this name, if set.
-    cluster: Option<&'a str>,
-}
-
-impl<'a> Reader<'a> {
-    fn new(
-        backup_source: &'a BackupSource,
-        spec: Option<&ClusterSpec>,
-        environment: &'a Environment,
-    ) -> Self {
-        let backup_spec = spec.and_then(|spec| spec.backup.as_ref());
-        // A workstation has copies of the hosts' files.
-        let on_this_machine = |path: &PathBuf| {
-            let copy = spec.and_then(|spec| copies_of(spec).ok()).map(|it| it.local(path));
-            copy.filter(|copy| !path.exists() && copy.exists()).unwrap_or_else(|| path.clone())
-        };
-        let credentials_file = backup_source
-            .credentials_file
-            .clone()
-            .or_else(|| backup_spec?.credentials_file.as_ref().map(on_this_machine));
-        let key_file = backup_source
-            .key_file
-            .clone()
-            .or_else(|| backup_spec?.key_file.as_ref().map(on_this_machine));
-        let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, &file));
-        let mut keyring = keyring.unwrap_or_default();
-        if backup_source.key_file.is_none() {
-            if let Some(file) = &environment.offline_key {
-                keyring = keyring.and(Keyring::for_reading(&*environment.disk, file));
-            } else if spec.is_some_and(is_workstation)
-                && backup_spec.is_some_and(|it| !it.recipients.is_empty())
-            {
-                let advice = "pass the cluster's offline key with `--offline-key FILE`";
-                keyring = keyring.and(Keyring::lacking(advice.to_owned()));
-            }
-        }
-        Self { environment, credentials_file, keyring, cluster: None }
-    }
-
-    fn dir(&self, to: &Path) -> Result<Vec<ListedLocation>, Failure> {
-        // With a spec, the agents list the current cluster too.
-        let find = if self.cluster.is_some() { backup::stores_in } else { backup::all_stores_in };
-        let found =
-            find(&self.environment.disk, to).and_then(|all| self.list(all, &mut Vec::new()));
-        found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
-    }
-
-    fn object_store(
-        &self,
-        url: &StoreUrl,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Vec<ListedLocation>, Failure> {
-        let Environment { disk, variables, .. } = self.environment;
-        let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
-        let credentials = Credentials::load(
-            url,
-            &**disk,
-            self.credentials_file.as_deref(),
-            &variables.with_default_profile(),
-        );
-        let bucket = credentials
-            .and_then(|it| Bucket::open(url, &it))
-            .map_err(|it| to_failure(it.to_string()))?;
-        let mut warnings = Vec::new();
-        let found = backup::stores_at(disk, &bucket).and_then(|(all, skipped)| {
-            warnings.extend(skipped);
-            self.list(all, &mut warnings)
-        });
-        warnings.dedup();
-        warnings.iter().for_each(|warning| reporter.warning(&format!("{url}: {warning}")));
-        let mut found = found.map_err(|error| to_failure(error.to_string()))?;
-        found.retain(|it| !it.inventory.backups.is_empty());
-        Ok(found)
-    }
-
-    fn list(
-        &self,
-        stores: Vec<Store>,
-        warnings: &mut Vec<String>,
-    ) -> io::Result<Vec<ListedLocation>> {
-        let selected =
-            stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
-        let mut has_unreadable = false;
-        let listed = selected.map(|store| {
-            let (listed, survey) =
-                ListedLocation::survey(store.with_keyring(self.keyring.clone()))?;
-            listed.require_access()?;
-            warnings.extend(survey.warnings);
-            has_unreadable |= survey.has_unreadable;
-            Ok(listed)
-        });
-        let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
-        if has_unreadable && listed.iter().all(|it| it.inventory.backups.is_empty()) {
-            return Err(io::Error::other("none of its backups can be read"));
-        }
-        Ok(listed)
-    }
 }

@@ -208,6 +208,7 @@ impl RebuildSource {
             clock_warnings: Vec::new(),
             of_other_clusters: listings,
             keep_deltas: None,
+            has_unreadable: false,
         };
         Ok(Self { store, backups, warnings, key_file })
     }
@@ -322,7 +323,8 @@ fn stores(
     let unreadable = |cause| SourceError::Unreadable { location: request.from.to_owned(), cause };
     let Some(url) = request.from.to_str().filter(|from| StoreUrl::is_meant(from)) else {
         let dir = std::path::absolute(request.from).map_err(unreadable)?;
-        return Ok((backup::all_stores_in(disk, &dir).map_err(unreadable)?, None));
+        let found = backup::stores_in(disk, &dir, request.cluster).map_err(unreadable)?;
+        return Ok((found.into_iter().collect::<Result<_, _>>().map_err(unreadable)?, None));
     };
     let url = url.parse::<StoreUrl>().map_err(|why| SourceError::InvalidUrl(why.to_string()))?;
     let bucket = Credentials::load(

@@ -129,6 +129,35 @@ pub(super) fn confirm_weaker_auth(
     Ok(())
 }
 
+/// Asks before a state is taken for the last one, although a directory could not be read.
+pub(super) fn confirm_incomplete(
+    source: &RestoreSource<'_>,
+    backups: &ClusterBackups,
+    arguments: &RestoreRequest,
+    reporter: &mut dyn Reporter,
+) -> Result<(), Failure> {
+    let (RestoreSource::Backup(point), selector) = (source, &arguments.selector) else {
+        return Ok(());
+    };
+    // The state at a time has a note unless it is known exactly.
+    let is_last = selector.is_latest() || selector.at.is_some() && point.note.is_some();
+    if !backups.has_unreadable || !is_last {
+        return Ok(());
+    }
+    let revision = point.state.revision;
+    let text = format!(
+        "a backup directory cannot be read, and it may have writes after revision {revision}. Make it readable, or pass `--revision {revision}` to restore without it"
+    );
+    // R21
+    if reporter.can_ask() {
+        reporter.warning(&text);
+        if arguments.dry_run || reporter.confirm("Restore without that directory?")? {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(REFUSED, format!("nothing was changed: {text}")))
+}
+
 /// Points out that a restore does not apply the spec's users and roles.
 pub(super) async fn account_drift(agent: &mut AgentClient<Channel>, reporter: &mut dyn Reporter) {
     let Ok(Some(applied)) = crate::connect::applied_spec(agent, "").await else { return };

@@ -117,8 +117,9 @@ impl<'a> Destination<'a> {
                 let store = Store::new(disk.clone(), &dir, name, uuid);
                 // Once the subdirectory has been seen, this run does not create it again.
                 let seen = disk.create_dir_all(&dir).and_then(|()| store.exists());
-                let found = seen.and_then(|_| backup::stores_in(disk, &dir));
-                (store, dir, found)
+                let found = seen.and_then(|_| backup::stores_in(disk, &dir, None));
+                // Other writers' subdirectories are only counted. `earlier` lists this one's.
+                (store, dir, found.map(|all| all.into_iter().flatten().collect()))
             };
         let found = found.map_err(|error| unusable(&root, &error, runner))?;
         if found.iter().any(|it| it.dir() == root) {

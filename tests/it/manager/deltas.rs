@@ -225,7 +225,7 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
     fs::rename(&there, &away)?;
     write(&mut api, &mut random, 50).await?;
     await_recorded(&managed)?;
-    crate::harness::safety::ensure_safety!(!there.exists(), "the agent recreated {there:?}");
+    ensure_safety!(!there.exists(), "the agent recreated {there:?}");
     #[expect(clippy::disallowed_methods, reason = "the directory is mounted again")]
     fs::rename(&away, &there)?;
     let last = *write(&mut api, &mut random, 50).await?.last().context("a revision")?;

@@ -152,8 +152,19 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     })?;
     let said = restore(&[])?;
     ensure!(said.code == 2 && said.err.contains("--revision 4"), "{said:?}");
+    // The only host that knows of it cannot read its directory. A file in its place fails for root too.
+    let (directory, away) = (last.parent().context("a directory")?, hosts.file(15, "/var/away"));
+    #[expect(clippy::disallowed_methods, reason = "a directory that cannot be read")]
+    fs::rename(directory, away)?;
+    disk::replace(&RealDisk, directory, b"")?;
+    let name = directory.file_name().context("a name")?.to_string_lossy();
+    let listed = hosts.run(&["backup", "list"])?;
+    ensure!(listed.code == 0 && listed.err.contains(&*name), "{listed:?}");
+    let said = hosts.run_at(16, &["restore", "--confirm", "many"])?;
+    ensure_safety!(said.code != 0, "an older state was taken for the latest: {said:?}");
+    ensure!(said.code == 5 && said.err.contains("--revision 4"), "{said:?}");
     let said = restore(&["--revision", "4"])?;
-    ensure!(said.code == 0, "{said:?}");
+    ensure!(said.code == 0 && said.err.contains(&*name), "{said:?}");
     check_restored(&hosts, 3)?;
     Ok(())
 }

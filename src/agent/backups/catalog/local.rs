@@ -23,7 +23,7 @@ use wire::agentpb::{
 
 use crate::{
     backups::{
-        dirs::{CHECK_MAX, in_dir, keyring},
+        dirs::{self, CHECK_MAX, in_dir, keyring},
         error::BackupError,
         remote,
     },
@@ -70,21 +70,35 @@ impl Scope {
     }
 }
 
-/// Lists the locations that have backups of a cluster with this name. Also returns the errors of
-/// locations that could not be listed.
+/// This host's part of a listing.
+#[derive(Default)]
+pub(super) struct Listed {
+    pub(super) sources: Vec<ListedLocation>,
+    /// One sentence for each location that could not be listed.
+    pub(super) problems: Vec<String>,
+    /// Whether one of those is a directory that is present, but cannot be read.
+    pub(super) has_unreadable: bool,
+}
+
+/// Lists the locations that have backups of a cluster with this name.
 pub(super) async fn list(
     cluster: &AgentContext,
     stores: StoreListing,
     detail: Detail,
     given: Option<&BackupDirectories>,
-) -> (Vec<ListedLocation>, Vec<String>) {
-    let Some(scope) = Scope::of(cluster, given) else { return Default::default() };
+) -> Listed {
+    let Some(scope) = Scope::of(cluster, given) else { return Listed::default() };
     // Read the recorder's position before the files, so that it cannot be ahead of the listing.
     let recorded = cluster.backups.deltas.lock().recorded();
     let host = cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default();
     let directories = scope.directories.iter().map(|to| async {
-        let listed = list_directory(cluster, to, &scope.cluster, detail).await;
-        listed.map_err(|why| format!("cannot list {}{host}: {why}", to.display()))
+        let listed = list_directory(cluster, to, &scope, detail).await;
+        let mut listed = listed
+            .unwrap_or_else(|why| Listed { problems: vec![why.to_string()], ..Listed::default() });
+        for why in &mut listed.problems {
+            *why = format!("cannot list {}{host}: {why}", to.display());
+        }
+        listed
     });
     let mut fresh = Vec::new();
     for (desired, url) in scope.stores().into_iter().filter(|_| stores == StoreListing::Fresh) {
@@ -93,7 +107,12 @@ pub(super) async fn list(
     }
     let (directories, fresh) = tokio::join!(join_all(directories), join_all(fresh));
     let (mut sources, mut problems) = (Vec::new(), Vec::new());
-    for listed in directories.into_iter().chain(fresh) {
+    let has_unreadable = directories.iter().any(|it| it.has_unreadable);
+    for listed in directories {
+        sources.extend(listed.sources);
+        problems.extend(listed.problems);
+    }
+    for listed in fresh {
         match listed {
             Ok(found) => sources.extend(found),
             Err(problem) => problems.push(problem),
@@ -111,36 +130,48 @@ pub(super) async fn list(
             Detail::Summary => summarise(listing),
         }));
     }
-    (sources, problems)
+    Listed { sources, problems, has_unreadable }
 }
 
 async fn list_directory(
     cluster: &AgentContext,
     to: &Path,
-    name: &str,
+    scope: &Scope,
     detail: Detail,
-) -> Result<Vec<ListedLocation>, BackupError> {
-    let (host, directory, name) = (cluster.host.clone(), to.to_owned(), name.to_owned());
+) -> Result<Listed, BackupError> {
+    let (host, directory, name) = (cluster.host.clone(), to.to_owned(), scope.cluster.clone());
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
-    let own = uuid.map(|uuid| Store::new(host.settings.disk.clone(), to, &name, &uuid));
+    let own = uuid.zip(scope.desired.as_ref());
+    let own = own.map(|(uuid, desired)| dirs::open(cluster, desired, to, &name, &uuid));
     let summaries = cluster.backups.summaries.clone();
     in_dir(cluster, to, CHECK_MAX, move || {
         host.desired.permits_backup(&directory).map_err(io::Error::other)?;
-        let now = host.settings.clock.now();
+        let (now, mut listed) = (host.settings.clock.now(), Listed::default());
         if detail == Detail::Summary
-            && let Some(cached) = own.and_then(|own| summaries.cached(own, now))
+            && let Some(cached) = own.clone().and_then(|own| summaries.cached(own, now))
         {
-            return Ok(vec![cached]);
+            return Ok(Listed { sources: vec![cached], ..listed });
         }
-        let stores = match stores_in(&host.settings.disk, &directory) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            stores => stores?,
+        let found = match stores_in(&host.settings.disk, &directory, Some(&name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            found => found.unwrap_or_else(|error| vec![Err(error)]),
         };
-        if detail == Detail::Files {
-            return list_named(stores, &name);
+        let list = |store| match detail {
+            Detail::Files => ListedLocation::list(store),
+            Detail::Summary => Ok(summarise(&summaries.list(store, now)?)),
+        };
+        for store in found.into_iter().filter(|it| !it.as_ref().is_ok_and(|it| !it.is_named(&name)))
+        {
+            match store.and_then(list) {
+                Ok(source) => listed.sources.push(source),
+                Err(error) => listed.problems.push(error.to_string()),
+            }
         }
-        let named = stores.into_iter().filter(|store| store.is_named(&name));
-        named.map(|store| Ok(summarise(&summaries.list(store, now)?))).collect()
+        listed.has_unreadable = !listed.problems.is_empty();
+        // `status` has its own warning about a directory that has disappeared.
+        let own = own.filter(|_| detail == Detail::Files && !listed.has_unreadable);
+        listed.problems.extend(own.and_then(|it| it.exists().err()).map(|it| it.to_string()));
+        Ok(listed)
     })
     .await
 }
@@ -154,14 +185,10 @@ async fn list_store(
     let (bucket, _) = remote::open(cluster, desired, url).await?;
     let (disk, name) = (cluster.host.settings.disk.clone(), name.to_owned());
     remote::blocking(move || {
-        let listed = stores_at(&disk, &bucket).and_then(|(stores, _)| list_named(stores, &name));
-        Ok(listed?)
+        let named = stores_at(&disk, &bucket)?.0.into_iter().filter(|it| it.is_named(&name));
+        Ok(named.map(ListedLocation::list).collect::<io::Result<_>>()?)
     })
     .await
-}
-
-fn list_named(stores: Vec<Store>, name: &str) -> io::Result<Vec<ListedLocation>> {
-    stores.into_iter().filter(|store| store.is_named(name)).map(ListedLocation::list).collect()
 }
 
 /// Reads a piece of a snapshot or delta. The location must be one that [`list`] could return.

@@ -53,6 +53,7 @@ pub(super) async fn extend(
         }
         _ => status.into(),
     })?;
+    listing.has_unreadable |= agent::has_unreadable(&answer);
     let answer = answer.into_inner();
     for listed in &answer.locations {
         let (runtime, disk) = (runtime()?.handle().clone(), environment.disk.clone());
