@@ -76,7 +76,8 @@ pub(crate) use inspect::{check_files, inspect};
 pub(crate) use repair::Repair;
 pub(crate) use retention_change::retention_risks;
 pub(crate) use space::SpaceBudget;
-pub(crate) use stage::{BUILT, remove_built, stage};
+pub use stage::staged_number;
+pub(crate) use stage::{remove_built, reserve_built, stage, watched_disk};
 pub(crate) use take::BackupKind;
 pub(crate) use upload::Uploads;
 

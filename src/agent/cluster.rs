@@ -4,6 +4,7 @@ mod cadence;
 pub(crate) mod delta_state;
 pub(crate) mod host_answer;
 mod space_state;
+mod staged;
 pub(crate) mod summaries;
 pub(crate) mod task_board;
 
@@ -286,6 +287,7 @@ pub(crate) struct Backups {
     pub(crate) dirs: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
     /// The directories that `agent.toml` allows, by applied index and resolved path.
     pub(crate) allowed: Arc<AllowedDirs>,
+    pub(crate) staged: Arc<staged::Staged>,
     /// The summaries of large backup directories.
     pub(crate) summaries: Arc<Summaries>,
     /// The state of the delta recorder.

@@ -67,6 +67,7 @@ pub use api::service::LOG_VERSION;
 pub use backups::{
     catalog::{AgentFiles, for_summary, has_unreadable},
     notes::{earlier_backups, v2_warning},
+    staged_number,
     v2_keys::read_v2_keys,
 };
 pub use certificates::refusal::CERTIFICATE_REVOKED;

@@ -10,7 +10,10 @@ use std::{
 
 use disk::{Disk, DiskFile, Open};
 use prost::Message;
+use spec::BackupSpec;
 use wire::mvccpb::KeyValue;
+
+use crate::free_space::WatchedDisk;
 
 /// With a single level, the index of a file would be held in memory as a whole.
 pub(crate) const INDEX_LEVELS: u8 = 2;
@@ -33,6 +36,39 @@ impl Scratch {
         let scratch = Self { disk, directory };
         scratch.file()?;
         Ok(scratch)
+    }
+
+    /// The directories that `[backup]` provides, in order of preference: its `scratch`, or else one
+    /// in each usable directory of `to`.
+    pub fn candidates(backup: &BackupSpec, is_usable: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
+        let usable = backup.to.iter().filter(|to| is_usable(to));
+        let defaults = || usable.map(|to| to.join("scratch")).collect();
+        backup.scratch.clone().map_or_else(defaults, |directory| vec![directory])
+    }
+
+    /// Takes the first of these directories that is writable and has room for `bytes`. A missing
+    /// one is created.
+    ///
+    /// # Errors
+    /// There is none. The error has the cause for each.
+    pub fn choose(
+        disk: &WatchedDisk,
+        candidates: impl IntoIterator<Item = PathBuf>,
+        bytes: u64,
+    ) -> io::Result<Self> {
+        let mut causes = Vec::new();
+        for directory in candidates {
+            let directory = std::path::absolute(directory)?;
+            let created = disk.create_dir_all(&directory);
+            let opened =
+                created.and_then(|()| Self::new(Arc::new(disk.clone()), directory.clone()));
+            match opened.map(|scratch| disk.left_after(&directory, bytes).map(|_| scratch)) {
+                Ok(Ok(scratch)) => return Ok(scratch),
+                Ok(Err(error)) => causes.push(error.to_string()),
+                Err(error) => causes.push(format!("{}: {error}", directory.display())),
+            }
+        }
+        Err(io::Error::other(causes.join("; ")))
     }
 
     /// The directory whose file system holds the files.
@@ -174,6 +210,17 @@ mod tests {
     use disk::RealDisk;
 
     use super::*;
+
+    #[test]
+    fn the_first_writable_directory_with_room_is_chosen() {
+        let root = tempfile::tempdir().unwrap();
+        let [file, free] = ["file", "free"].map(|it| root.path().join(it));
+        disk::replace(&RealDisk, &file, b"").unwrap();
+        let (disk, all) = (WatchedDisk::new(Arc::new(RealDisk), 0), [file.join("s"), free.clone()]);
+        assert_eq!(Scratch::choose(&disk, all.clone(), 1).unwrap().directory(), free);
+        let error = Scratch::choose(&disk, all.clone(), u64::MAX).unwrap_err().to_string();
+        assert!(all.iter().all(|it| error.contains(it.to_str().unwrap())), "{error}");
+    }
 
     #[test]
     fn a_spool_returns_its_pairs_and_has_no_name_on_disk() {

@@ -144,7 +144,7 @@ impl Job<'_> {
                 .await?
         {
             let _lock = workspace.lock()?;
-            drop(Destination::clear(&mut agent).await);
+            drop(Destination::clear(&mut agent, None).await);
             let source = SourceCluster::connect(endpoints, Some(state.source), self.reporter).await;
             return Box::pin(self.finish(source, opening, &workspace)).await;
         }

@@ -160,10 +160,13 @@ async fn restore_cluster(
     let is_remote = !host.is_empty() && !host::is_local(&host);
     let (source, file) = Box::pin(job.prepare(source, &mut agent, is_remote, reporter)).await?;
     confirm_incomplete(&source, &backups, arguments, reporter)?;
-    if is_remote && arguments.dry_run {
-        upload::check(&mut agent, source.bytes()).await?;
-    } else if is_remote && !matches!(file, Some(Snapshot::OnHost(_))) {
-        upload::clear(&mut agent).await?;
+    match &file {
+        Some(Snapshot::OnHost(built)) if arguments.dry_run => {
+            upload::clear(&mut agent, agent::staged_number(&built.file.path)).await?;
+        }
+        _ if is_remote && arguments.dry_run => upload::check(&mut agent, source.bytes()).await?,
+        None | Some(Snapshot::Local(_)) if is_remote => upload::clear(&mut agent, None).await?,
+        _ => {}
     }
     if arguments.dry_run && arguments.skip_space_check {
         reporter.error("dry run: the restore can start, but the hosts may run out of disk space. Run the command without --dry-run to try it");

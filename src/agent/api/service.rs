@@ -242,6 +242,11 @@ impl Agent for Service {
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> ProgressResult {
+        let cluster = &self.router.cluster;
+        cluster
+            .backups
+            .staged
+            .heard(request.get_ref().restore_id, cluster.host.settings.clock.now());
         self.router.submit(request, Call::Recover).await
     }
 

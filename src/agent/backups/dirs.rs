@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Keyring, Manifest, Meter, Store};
+use backup::{Keyring, Manifest, Meter, Scratch, Store};
 use disk::Disk;
 use futures::future::join_all;
 use spec::BackupSpec;
@@ -30,8 +30,6 @@ pub(super) const BYTES_A_SECOND: u64 = 1 << 20;
 /// The most concurrent operations per directory, which limits the threads that a hanging one can
 /// occupy.
 const AT_ONCE: usize = 3;
-/// The default scratch directory, under the first usable backup directory.
-pub(super) const SCRATCH: &str = "scratch";
 
 /// When a directory is checked against `agent.toml`, which resolves every path named there.
 #[derive(Debug, Clone, Copy)]
@@ -86,30 +84,21 @@ impl BackupDirs {
         let lineage = state.serving_lineage().ok_or(none)?;
         let uuid = lineage.uuid.to_string();
         let keyring = keyring(cluster, &desired).await?;
-        let evaluated = desired.to.iter().map(|to| async {
-            let store =
-                open(cluster, &desired, to, &spec.name, &uuid).with_keyring(keyring.clone());
-            let usable = check_usable(cluster, to, Some(store.clone()), check).await;
-            usable.map(|()| (to.clone(), store))
-        });
-        let (mut dirs, mut faults) = (Vec::new(), Vec::new());
-        for dir in join_all(evaluated).await {
-            match dir {
-                Ok(dir) => dirs.push(dir),
-                Err(fault) => faults.push(fault.to_string()),
-            }
-        }
-        let (first, _) = dirs.first().ok_or_else(|| Failure::Directories(faults.clone()))?;
-        let scratch = desired.scratch.clone().unwrap_or_else(|| first.join(SCRATCH));
+        let (stores, faults) = usable_stores(cluster, &desired, &spec.name, &uuid, check).await;
+        let scratch = scratch_among(&desired, &stores).into_iter().next();
+        let scratch = scratch.filter(|_| !stores.is_empty());
+        let scratch = scratch.ok_or_else(|| Failure::Directories(faults.clone()))?;
         check_usable(cluster, &scratch, None, check).await?;
         let meter = Meter::default();
+        let stores =
+            stores.into_iter().map(|it| it.with_keyring(keyring.clone()).with_meter(&meter));
         Ok(Self {
             cluster: cluster.clone(),
             spec: desired,
             name: spec.name.clone(),
             uuid,
             epoch: lineage.epoch.get(),
-            stores: dirs.into_iter().map(|(_, store)| store.with_meter(&meter)).collect(),
+            stores: stores.collect(),
             meter,
             keyring,
             faults,
@@ -231,6 +220,43 @@ pub(super) fn open(
     let store = Store::new(settings.disk.clone(), to, name, uuid);
     // A staging directory has no disk of its own that could be unmounted.
     if desired.is_staging { store } else { store.registered_in(&settings.state_dir) }
+}
+
+/// The cluster's subdirectories in the usable directories, and why the others cannot be used.
+async fn usable_stores(
+    cluster: &AgentContext,
+    desired: &BackupSpec,
+    name: &str,
+    uuid: &str,
+    check: Check,
+) -> (Vec<Store>, Vec<String>) {
+    let checked = desired.to.iter().map(|to| async {
+        let store = open(cluster, desired, to, name, uuid);
+        check_usable(cluster, to, Some(store.clone()), check).await.map(|()| store)
+    });
+    let checked = join_all(checked).await;
+    let faults = checked.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
+    (checked.into_iter().flatten().collect(), faults)
+}
+
+/// The scratch directories that go with these usable directories.
+pub(super) fn scratch_among(desired: &BackupSpec, stores: &[Store]) -> Vec<PathBuf> {
+    Scratch::candidates(desired, |to| stores.iter().any(|it| it.dir().parent() == Some(to)))
+}
+
+/// The usable scratch directories, or else the state directory: a restore must work without the
+/// backup directories, a key or a serving cluster.
+pub(super) async fn scratch_for_restore(cluster: &AgentContext) -> Vec<PathBuf> {
+    let (spec, mut usable) = (cluster.spec().ok().flatten(), Vec::new());
+    if let Some((spec, desired)) = spec.as_ref().and_then(|it| Some((it, it.backup.as_ref()?))) {
+        let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
+        let uuid = uuid.unwrap_or_default();
+        let (stores, _) = usable_stores(cluster, desired, &spec.name, &uuid, Check::Full).await;
+        for scratch in scratch_among(desired, &stores) {
+            usable.extend(is_usable(cluster, &scratch).await.is_ok().then_some(scratch));
+        }
+    }
+    if usable.is_empty() { vec![cluster.host.settings.state_dir.clone()] } else { usable }
 }
 
 /// Checks that a directory is allowed and writable.

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use super::dirs::{BackupDirs, SCRATCH, is_usable};
+use spec::BackupSpec;
+
+use super::dirs::{BackupDirs, is_usable, scratch_among};
 
 /// The scratch directories at the time of the last removal.
 #[derive(Debug, Default)]
@@ -12,8 +14,9 @@ impl Leftovers {
     /// Acts in the first round, and whenever the directories have changed.
     pub(super) async fn remove(&mut self, dirs: &BackupDirs) {
         // The spec may have replaced a default directory while this agent was stopped.
-        let defaults = dirs.stores.iter().map(|it| it.dir().with_file_name(SCRATCH));
-        let current: BTreeSet<_> = defaults.chain([dirs.scratch.clone()]).collect();
+        let defaults =
+            scratch_among(&BackupSpec { scratch: None, ..dirs.spec.clone() }, &dirs.stores);
+        let current: BTreeSet<_> = defaults.into_iter().chain([dirs.scratch.clone()]).collect();
         // A directory that has dropped out because of a fault may hang.
         if current == self.0 || !dirs.faults.is_empty() && current.is_subset(&self.0) {
             return;

@@ -1,14 +1,10 @@
 //! Builds the snapshot of a restore on this host, with the hosts' own backups, credentials and key.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
 use backup::{
-    BackupId, Catalog, History, WatchedDisk, check_storage_version, leases_of_unknown_ttl,
-    read_snapshot, set_unknown_ttls, set_v2_keys,
+    BackupId, Catalog, History, check_storage_version, leases_of_unknown_ttl, read_snapshot,
+    set_unknown_ttls, set_v2_keys,
 };
 use base::{shown_transfer, v2::V2Keys};
 use disk::Disk;
@@ -20,14 +16,13 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use wire::agentpb::{
-    BuildSnapshotRequest, BuildSnapshotResponse, StageSnapshotRequest, StoreListing,
-};
+use wire::agentpb::{BuildSnapshotRequest, BuildSnapshotResponse, StoreListing};
 
 use crate::{
     backups::{
         self,
         catalog::{Detail, gather, gather_from},
+        watched_disk,
     },
     cluster::AgentContext,
 };
@@ -68,10 +63,6 @@ impl SnapshotRecipe {
     }
 }
 
-fn watched_disk(cluster: &AgentContext) -> WatchedDisk {
-    WatchedDisk::new(cluster.host.settings.disk.clone(), host::RECOVERY_RESERVE)
-}
-
 /// Reads only this host's files. The caller compares the result with the tested snapshot.
 pub(super) async fn from_own_copies(
     cluster: &AgentContext,
@@ -94,8 +85,7 @@ pub(crate) async fn build(
 ) -> Result<BuildStream, Status> {
     let recipe = serde_json::from_str(&request.recipe);
     let recipe = recipe.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let empty = StageSnapshotRequest { upload: cluster.now_ms(), ..Default::default() };
-    let file = PathBuf::from(backups::stage(&cluster, empty).await?.path + backups::BUILT);
+    let (file, owner) = backups::reserve_built(&cluster).await?;
     let (caller, responses) = mpsc::channel(1);
     tokio::spawn(async move {
         let built = Box::pin(write(&cluster, recipe, &request.locations, &file, &caller)).await;
@@ -106,6 +96,7 @@ pub(crate) async fn build(
         });
         if caller.send(built).await.is_ok() && is_built {
             caller.closed().await;
+            drop(owner);
             tokio::time::sleep(COMMIT_GRACE).await;
             cluster.until(|state| state.recovery.is_none()).await;
         }

@@ -36,6 +36,8 @@ pub(super) struct Target {
     source: ClusterId,
     /// The path of this program.
     manager: PathBuf,
+    /// The number of the snapshot that the agent may have.
+    upload: Option<u64>,
 }
 
 impl Target {
@@ -45,7 +47,7 @@ impl Target {
         source: ClusterId,
         manager: PathBuf,
     ) -> Self {
-        Self { destination, agent, source, manager }
+        Self { destination, agent, source, manager, upload: None }
     }
 
     pub(super) async fn form(
@@ -165,12 +167,14 @@ impl Target {
         bytes: u64,
         environment: &Environment,
     ) -> Result<Uploaded, Failure> {
-        Destination::upload(&mut self.agent, file, bytes, environment).await
+        // The same number replaces the file of an earlier round.
+        let number = *self.upload.get_or_insert_with(|| base::unix_ms(environment.clock.wall()));
+        Destination::upload(&mut self.agent, file, bytes, number, environment).await
     }
 
     /// Removes the uploaded snapshot if possible. Otherwise the next upload removes it.
     pub(super) async fn clear(&mut self) {
-        drop(Destination::clear(&mut self.agent).await);
+        drop(Destination::clear(&mut self.agent, self.upload.take()).await);
     }
 
     pub(super) async fn open(

@@ -120,7 +120,7 @@ impl Workspace {
             );
             return Err(Failure::new(USAGE, text).into());
         }
-        let existing = directory.ancestors().find(|it| it.exists()).unwrap_or_else(|| ".".as_ref());
+        let existing = directory.ancestors().find(|it| it.exists()).unwrap_or(directory);
         let needed = (2 * bytes).saturating_sub(self.copy_bytes().unwrap_or_default());
         backup::require_free_space(disk, existing, needed).map_err(|error| {
             Failure::failed(format!("{error}. Name another directory with --work-dir")).into()

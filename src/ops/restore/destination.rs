@@ -157,11 +157,11 @@ impl Destination {
         agent: &mut AgentClient<Channel>,
         file: &Path,
         bytes: u64,
+        number: u64,
         environment: &Environment,
     ) -> Result<Uploaded, Failure> {
         let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
         let host = may_begin(agent, bytes, has_v2_keys, None).await?.host;
-        let number = base::unix_ms(environment.clock.wall());
         let path = upload::upload(agent, &*environment.disk, file, number, |_| ()).await?;
         Ok(Uploaded(Box::new(Staged {
             host,
@@ -173,9 +173,12 @@ impl Destination {
         })))
     }
 
-    /// Removes the uploaded snapshot. The agent refuses while a restore may need it.
-    pub(crate) async fn clear(agent: &mut AgentClient<Channel>) -> Result<(), Failure> {
-        upload::clear(agent).await
+    /// Removes the upload with this number, and abandoned ones. The agent refuses while a restore may need it.
+    pub(crate) async fn clear(
+        agent: &mut AgentClient<Channel>,
+        own: Option<u64>,
+    ) -> Result<(), Failure> {
+        upload::clear(agent, own).await
     }
 
     /// Restores the snapshot, which opens the cluster to clients.

@@ -48,7 +48,7 @@ impl Job<'_> {
         }
         let mut agent = connect::require_agent(self.spec, agent_options).await?;
         may_form(&mut agent, self.spec).await?;
-        upload::clear(&mut agent).await?;
+        upload::clear(&mut agent, None).await?;
         let host = agent.hello(HelloRequest {}).await?.into_inner().host;
         Ok((agent, host))
     }
@@ -76,10 +76,10 @@ impl Job<'_> {
                 return Ok(formed);
             }
         }
+        let id = base::unix_ms(environment.clock.wall());
         let staged = async {
             while_closed.await?;
             let host = self.last_check(agent, source, &file).await?.host;
-            let id = base::unix_ms(environment.clock.wall());
             let (path, bytes, is_temporary) = match (&file, &upload_to) {
                 (Snapshot::OnHost(built), _) => (built.file.path.clone(), built.file.bytes, true),
                 (Snapshot::Local(file), Some(host)) => {
@@ -105,7 +105,7 @@ impl Job<'_> {
         reporter.clear();
         if staged.is_err() && upload_to.is_some() {
             // If this fails too, the next restore removes the file.
-            drop(timeout(CLEAN_UP_MAX, upload::clear(agent)).await);
+            drop(timeout(CLEAN_UP_MAX, upload::clear(agent, Some(id))).await);
         }
         let staged = staged?;
         let audited =
@@ -150,8 +150,10 @@ async fn clean_up(
     if !is_over {
         sleep(COMMIT_GRACE).await;
     }
-    let remove =
-        async { !is_needed(agent).await && (!is_remote || upload::clear(agent).await.is_ok()) };
+    let own = agent::staged_number(path);
+    let remove = async {
+        !is_needed(agent).await && (!is_remote || upload::clear(agent, own).await.is_ok())
+    };
     let is_removed = timeout(CLEAN_UP_MAX, remove).await == Ok(true);
     // The agent removes a file that it has built.
     let Snapshot::Local(file) = file else { return };

@@ -185,7 +185,7 @@ impl Rebuild<'_> {
                 reporter.follow_with_message(admission::CONTINUES, lines, arguments.output).await?;
         }
         if outcome.code() == OK {
-            if let Err(failure) = upload::clear(&mut agent).await {
+            if let Err(failure) = upload::clear(&mut agent, None).await {
                 reporter.warning(&format!("cannot remove the uploaded snapshot: {}", failure.text));
             }
             Box::pin(self.finish(&mut agent, reporter)).await?;

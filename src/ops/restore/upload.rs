@@ -70,17 +70,22 @@ async fn send(
     }
 }
 
-/// Removes earlier uploads, which also shows that the agent accepts new ones.
-pub(super) async fn clear(agent: &mut AgentClient<Channel>) -> Result<(), Failure> {
-    agent.stage_snapshot(StageSnapshotRequest::default()).await.map(drop).map_err(refused)
+/// Removes this command's snapshot, given by its number, and abandoned ones. That also shows that the
+/// agent accepts uploads.
+pub(super) async fn clear(
+    agent: &mut AgentClient<Channel>,
+    own: Option<u64>,
+) -> Result<(), Failure> {
+    let request = StageSnapshotRequest { upload: own.unwrap_or_default(), ..Default::default() };
+    agent.stage_snapshot(request).await.map(drop).map_err(refused)
 }
 
 /// Checks that the agent accepts an upload of this size.
 pub(super) async fn check(agent: &mut AgentClient<Channel>, bytes: u64) -> Result<(), Failure> {
-    clear(agent).await?;
     let empty = StageSnapshotRequest { total_bytes: bytes, ..StageSnapshotRequest::default() };
     agent.stage_snapshot(empty).await.map_err(refused)?;
-    clear(agent).await
+    // Older agents have created an empty file.
+    clear(agent, None).await
 }
 
 fn refused(status: Status) -> Failure {

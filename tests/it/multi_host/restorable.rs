@@ -1,6 +1,6 @@
 //! The files of all hosts together decide what can be restored, from any machine. Each host refills what it has lost.
 
-use std::{fs, path::PathBuf};
+use std::{fs, io::Write as _, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use base::{Clock as _, SystemClock};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{SOON, disaster::wipe, etcdctl, flags};
 use crate::harness::{
     flip::{self, FLIPPED, GOOD},
-    hosts::{Build, Hosts, Profile},
+    hosts::{Build, Hosts, OPERATOR, Profile, joined},
     oracle::Kind,
     phrases::{self, deltas},
     safety::ensure_safety,
@@ -78,6 +78,29 @@ fn check_restored(hosts: &Hosts, count: usize) -> Result<()> {
     Ok(())
 }
 
+/// Runs a restore at a terminal. While it waits at its prompt, a dry run uses the same agent.
+fn confirmed_after_a_dry_run(hosts: &Hosts, restore: &[&str]) -> Result<String> {
+    let (terminal, log) =
+        (nix::pty::openpty(None, None)?, hosts.spec().with_file_name("asked.log"));
+    let input = nix::unistd::ttyname(&terminal.slave)?;
+    let script = format!("exec \"$0\" \"$@\" <{} >{} 2>&1", input.display(), log.display());
+    let (manager, agent) = (hosts.manager().display().to_string(), super::agent(15));
+    let restore = [restore, &["--agent", &agent]].concat();
+    let arguments = [&["-c", &script, &manager], &restore[..]].concat();
+    let waiting = hosts.run_on(OPERATOR, "/bin/sh".into(), &arguments);
+    let mut keyboard = fs::File::from(terminal.master);
+    wait::until_blocking(SOON, "the restore asks", || {
+        let said = fs::read_to_string(&log)?;
+        ensure!(said.contains(phrases::restore::NAME_PROMPT), "{said}");
+        Ok(())
+    })?;
+    ended(hosts, &[&restore[..], &["--dry-run"]].concat(), 0)?;
+    keyboard.write_all(b"many\n")?;
+    let (code, said) = (joined(waiting)?.code, fs::read_to_string(&log)?);
+    ensure!(code == 0, "{said}");
+    Ok(said)
+}
+
 #[test]
 fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result<()> {
     let mut hosts = Hosts::with_one_backup(Profile::with(&spec("")))?;
@@ -112,7 +135,7 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     ensure!(said.contains(&phrases::backup::cannot_list_on("10.0.34.15")), "{said}");
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
-    let said = ended(&hosts, &restore, 0)?;
+    let said = confirmed_after_a_dry_run(&hosts, &[&restore[..3], &restore[5..]].concat())?;
     let has = |phrase| said.contains(phrase);
     ensure!(has(phrases::restore::PREPARING) && !has(phrases::restore::BUILT_AGAIN), "{said}");
     ensure!(!has(phrases::restore::SENDING), "{said}");
@@ -163,7 +186,12 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     let said = hosts.run_at(16, &["restore", "--confirm", "many"])?;
     ensure_safety!(said.code != 0, "an older state was taken for the latest: {said:?}");
     ensure!(said.code == 5 && said.err.contains("--revision 4"), "{said:?}");
-    let said = restore(&["--revision", "4"])?;
+    // From a workstation, that host must also build the snapshot without a usable directory.
+    let blocked = hosts.backup_dir(15).join("scratch");
+    wipe(&blocked)?;
+    disk::replace(&RealDisk, &blocked, b"")?;
+    let options = ["--revision", "4", "--confirm", "many", "--timeout", "90s"];
+    let said = hosts.run(&[&["restore", "--agent", &super::agent(15)], &options[..]].concat())?;
     ensure!(said.code == 0 && said.err.contains(&*name), "{said:?}");
     check_restored(&hosts, 3)?;
     Ok(())
