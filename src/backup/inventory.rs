@@ -29,7 +29,7 @@ pub struct Inventory {
     pub quarantined: Vec<DeltaId>,
     /// The last state that this host's recorder has stored, whether or not its file still exists. The time is 0.
     pub recorded: Option<BackupId>,
-    /// Equal for all hosts that mount the same directory.
+    /// Equal for all hosts that mount the same directory, and rarely for separate ones, such as clones.
     pub directory_id: Option<String>,
 }
 
@@ -120,10 +120,21 @@ impl ListedLocation {
         Self { store, inventory }
     }
 
-    /// Removes all but the first listing of each shared directory, which is one copy and has one set of times.
+    /// Removes all but the first listing of each shared directory, which is one copy. Separate
+    /// directories can have the same ID, so a listing stays if it has a file that the first lacks.
     pub fn merge_shared(sources: &mut Vec<Self>) {
-        let mut seen = BTreeSet::new();
-        sources.retain(|it| it.inventory.directory_id.clone().is_none_or(|id| seen.insert(id)));
+        let mut seen: Vec<(String, BTreeSet<FileId>)> = Vec::new();
+        sources.retain(|Self { inventory, .. }| {
+            let Some(id) = &inventory.directory_id else { return true };
+            let backups = inventory.backups.iter().filter_map(Backup::whole);
+            let deltas = inventory.deltas.iter().filter(|(_, bytes)| *bytes > 0);
+            let deltas = deltas.map(|(id, _)| FileId::Delta(*id));
+            let files: BTreeSet<_> =
+                backups.map(|it| FileId::Backup(it.id)).chain(deltas).collect();
+            let is_repeated = seen.iter().any(|(other, all)| other == id && files.is_subset(all));
+            seen.push((id.clone(), files));
+            !is_repeated
+        });
     }
 
     /// Reclassifies a missing key as damage if the keyring opens all encrypted backups in the same
@@ -147,4 +158,31 @@ fn directory_id(store: &Store, backup: BackupId) -> Option<String> {
     let file = store.is_local().then(|| store.dir().join(format!("{backup}.json")))?;
     let found = fs::metadata(file).ok()?;
     Some(format!("{backup}-{}-{}.{}", found.ino(), found.mtime(), found.mtime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::sim::SimDisk;
+
+    use super::*;
+    use crate::fixture;
+
+    #[test]
+    fn listings_with_one_id_are_merged_only_if_no_file_is_lost() {
+        let writes = fixture::history(&vec![vec![(1, 0, false)]; 9]);
+        let (store, _) = fixture::recorded(&SimDisk::new(), &writes, 2, 2);
+        let mut full = ListedLocation::list(store).unwrap();
+        full.inventory.directory_id = Some("same".to_owned());
+        let [mut short, mut emptied, mut damaged, mut other] = [(); 4].map(|()| full.clone());
+        short.inventory.deltas.pop();
+        emptied.inventory.deltas[0].1 = 0;
+        damaged.inventory.backups[0].fault = Some("damaged".to_owned());
+        other.inventory.directory_id = Some("other".to_owned());
+        let left = |first: &ListedLocation| {
+            let mut sources = vec![first.clone(), full.clone(), full.clone()];
+            ListedLocation::merge_shared(&mut sources);
+            sources.len()
+        };
+        assert_eq!([&full, &short, &emptied, &damaged, &other].map(left), [1, 2, 2, 2, 2]);
+    }
 }

@@ -236,10 +236,13 @@ impl Catalog {
     }
 
     fn clocks(&self, all: &[Bounds], found: Bound) -> usize {
+        // A shared directory is listed twice if it has changed between two hosts' listings.
+        let mut seen = BTreeSet::new();
         let confirming = self.sources.iter().zip(all).filter(|(source, bounds)| {
+            let is_new = source.inventory.directory_id.as_ref().is_none_or(|id| seen.insert(id));
             let is_directory = source.store.is_local() || source.store.host().is_some();
             let has_reached = bounds.lower.is_some_and(|it| it.position() >= found.position());
-            is_directory && (has_reached || bounds.upper.is_some())
+            is_new && is_directory && (has_reached || bounds.upper.is_some())
         });
         // Copied deltas have the stamps of the host that recorded them.
         let (hosts, stamps): (BTreeSet<_>, BTreeSet<_>) =
