@@ -34,6 +34,8 @@ impl Hosts {
     fn new(hosts: &[(usize, Option<i64>)]) -> Self {
         let (disk, mut stores, mut first) = (SimDisk::new(), Vec::new(), None);
         disk.create_dir_all("/scratch".as_ref()).unwrap();
+        // A refill checks the free space of `scratch()` on this disk.
+        disk.create_dir_all(&std::env::temp_dir()).unwrap();
         for (number, (size, odd)) in (0_u64..).zip(hosts) {
             let to = format!("/host{number}");
             let store = Store::new(Arc::new(disk.clone()), to.as_ref(), "c", "0e88c01b");
