@@ -80,6 +80,7 @@ pub use group_membership::succession::{GroupVerdict, VoterState};
 pub use health::tolerance_with_links;
 pub use hosts::observe_left_behind;
 pub use recovery::{
+    archives::shorter_archive,
     snapshot::SnapshotRecipe,
     view::{Conclusion, LossView, VoterClass},
 };

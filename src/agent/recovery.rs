@@ -5,6 +5,7 @@
 //! committed, `driver` advances it on the leader agent. Crate `lineage` makes the decisions,
 //! `control` records them, and `host` performs them.
 
+pub(crate) mod archives;
 pub(crate) mod backup_evidence;
 pub(crate) mod boot_check;
 pub(crate) mod driver;

@@ -364,6 +364,12 @@ fn held(archive: &Path) -> (String, String) {
     }
 }
 
+/// The member that wrote the WAL of a data directory, or of its separate WAL directory.
+#[must_use]
+pub fn member_of(disk: &dyn Disk, paths: &spec::DataPaths) -> Option<MemberId> {
+    wal::identity(disk, &paths.log()).ok().map(|found| found.node_id.into())
+}
+
 /// Parses node and member from `NODE-MEMBER`, `NODE-MEMBER-wal` or `NODE-MEMBER.1`.
 fn of_label(label: &str) -> (String, String) {
     let numbered = label.rsplit_once('.').filter(|(_, end)| end.parse::<u32>().is_ok());

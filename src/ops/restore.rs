@@ -320,6 +320,11 @@ impl<'a> Job<'a> {
         {
             reporter.error(&line);
         }
+        if let Some(warning) =
+            admission::shorter_archive(agent, &source, &*environment.disk).await?
+        {
+            reporter.warning(&warning);
+        }
         if let Some(assumption) = evidence.and_then(|it| assumption(&it.json)) {
             reporter.error(&assumption);
         }
@@ -339,19 +344,26 @@ impl<'a> Job<'a> {
     }
 
     /// Reads the backup and its deltas, which may lead to other files or a refusal. A dry run only checks them; a real one returns the
-    /// snapshot. Other sources have been read already.
+    /// snapshot. A real one also applies the log of a data directory, to learn its revision. Other sources have been read already.
     fn read(
         &self,
-        source: RestoreSource<'a>,
+        mut source: RestoreSource<'a>,
         reporter: &mut dyn Reporter,
     ) -> Result<(RestoreSource<'a>, Option<Readable>), Failure> {
         if self.arguments.dry_run {
             source.check_member(self.environment)?;
         }
+        let Self { arguments, spec, backups, environment, .. } = *self;
+        if !arguments.dry_run && source.has_v3_log() {
+            let file = source.as_file(backups, spec, arguments.discard_v2_keys, environment)?;
+            if let RestoreSource::Dir { revision, .. } = &mut source {
+                *revision = Some(backup::read_snapshot(&*environment.disk, &file.file)?.0.revision);
+            }
+            return Ok((source, Some(file)));
+        }
         if !matches!(source, RestoreSource::Backup(_)) {
             return Ok((source, None));
         }
-        let Self { arguments, spec, backups, environment, .. } = *self;
         let read = |point: &RestorePoint<'a>| {
             if arguments.dry_run {
                 return Ok((rehearse(point, backups, spec, environment)?, None));

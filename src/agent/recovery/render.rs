@@ -6,6 +6,7 @@ use control::recovery::{Built, Phase, Recovery};
 use lineage::Authority;
 
 use crate::recovery::{
+    archives,
     outcome::Outcome,
     view::{Conclusion, ConfigurationView, LossView, View, VoterClass, name},
 };
@@ -163,7 +164,7 @@ fn decision(recovery: &Recovery) -> Vec<String> {
             let reached = match recovery.highest_revision() {
                 ..=1 => String::new(),
                 last => format!(
-                    "; the replaced cluster had reached at least revision {last}, and its archived data directories keep those writes"
+                    "; the replaced cluster had reached at least revision {last}, and its most complete archive keeps those writes"
                 ),
             };
             let reached = if request.prepared.is_some() && recovery.phase.has_opened() {
@@ -248,6 +249,9 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         if let Built::Installed(path) = built {
             line(&mut text, &format!("{node}: {path}"));
         }
+    }
+    if let Some(part) = archives::report_line(recovery) {
+        line(&mut text, &part);
     }
     line(&mut text, "\ntimeline:");
     for event in &recovery.timeline {

@@ -1,6 +1,7 @@
 //! Asks the agents whether a restore may start, and whether an earlier one is still running.
 
 use control::recovery::{Phase, Recovery};
+use disk::Disk;
 use spec::ClusterSpec;
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{
@@ -109,12 +110,39 @@ pub(super) async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
 
 /// The recovery in progress, or else the last one.
 pub async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
-    match agent.report(ReportRequest { id: 0 }).await {
+    recovery(agent, 0).await
+}
+
+/// A warning if `source` is the archive of a member whose log was behind another's.
+pub(super) async fn shorter_archive(
+    agent: &mut AgentClient<Channel>,
+    source: &RestoreSource<'_>,
+    disk: &dyn Disk,
+) -> Result<Option<String>, Failure> {
+    let Some(member) = source.member(disk) else { return Ok(None) };
+    let mut next = last_recovery(agent).await?;
+    while let Some(found) = next {
+        if found.phase.has_opened() && found.request.voters.contains_key(&member) {
+            return Ok(agent::shorter_archive(&found, member));
+        }
+        next = if found.id > 1 { recovery(agent, found.id - 1).await? } else { None };
+    }
+    Ok(None)
+}
+
+/// The recovery with this number, if the agents still have its report. 0 selects the latest.
+async fn recovery(agent: &mut AgentClient<Channel>, id: u64) -> Result<Option<Recovery>, Failure> {
+    match agent.report(ReportRequest { id }).await {
         Ok(report) => serde_json::from_str(&report.into_inner().json).map_err(|error| {
             Failure::failed(format!("cannot parse the agent's recovery report: {error}"))
         }),
-        // There has been no recovery, or the agent is too old to know of any.
-        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => {
+        // There is no such recovery, or the agent is too old to know of any.
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::FailedPrecondition | Code::NotFound | Code::Unimplemented
+            ) =>
+        {
             Ok(None)
         }
         Err(status) => Err(status.into()),

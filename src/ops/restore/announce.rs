@@ -70,17 +70,23 @@ pub(super) fn announcement(
         RestoreSource::File { file, facts, .. } => {
             (vec![what_is_in(file, facts)], "after that snapshot".to_owned())
         }
-        RestoreSource::Dir { dir, saved, .. } => {
+        RestoreSource::Dir { dir, saved, revision, .. } => {
             let line = match &saved.facts {
                 _ if saved.is_v2_only => format!(
                     "{}: only API v2 data. The restored cluster will have NO v3 keys, users or roles.",
                     dir.display()
                 ),
                 Some(facts) => what_is_in(dir, facts),
-                None => format!("{}: all of the member's data", dir.display()),
+                None => format!("{}: one member's database", dir.display()),
             };
             let more = if saved.has_log { ", plus later entries from its WAL" } else { "" };
-            (vec![line + more], "after it was saved".to_owned())
+            match revision {
+                Some(revision) => (
+                    vec![format!("{line}{more}, up to revision {revision}")],
+                    format!("after revision {revision}"),
+                ),
+                None => (vec![line + more], "after it was saved".to_owned()),
+            }
         }
         RestoreSource::Backup(point) => what_and_since(point, environment.clock.wall()),
     };

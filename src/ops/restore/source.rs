@@ -11,7 +11,7 @@ use backup::{
     check_storage_version, copy_as_snapshot, free_space, inspect_dir, read_saved_file,
     seal_database, set_v2_keys, write_empty_snapshot,
 };
-use base::v2::V2Keys;
+use base::{MemberId, v2::V2Keys};
 use disk::{Disk, Open};
 use host::inspection::Condition;
 use rescue::RESCUE_ADVICE;
@@ -29,8 +29,21 @@ use crate::{
 
 /// A file or directory saved by etcd's tools, or a state from the backups.
 pub(super) enum RestoreSource<'a> {
-    File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
-    Dir { dir: PathBuf, saved: SavedDir, wal_dir: Option<PathBuf>, bytes: u64, v2: Option<V2Facts> },
+    File {
+        file: PathBuf,
+        facts: SnapshotFacts,
+        bytes: u64,
+        form: Form,
+    },
+    Dir {
+        dir: PathBuf,
+        saved: SavedDir,
+        wal_dir: Option<PathBuf>,
+        bytes: u64,
+        v2: Option<V2Facts>,
+        /// The revision of the database with its log applied, once that has been done.
+        revision: Option<i64>,
+    },
     Backup(RestorePoint<'a>),
 }
 
@@ -67,7 +80,7 @@ impl RestoreSource<'_> {
                 keys => keys.ok(),
             };
             let v2 = v2.as_ref().and_then(V2Facts::of);
-            return Ok(Self::Dir { dir: path, saved, wal_dir, bytes, v2 });
+            return Ok(Self::Dir { dir: path, saved, wal_dir, bytes, v2, revision: None });
         }
         let read = |file: &Path| -> io::Result<_> {
             check_storage_version(disk, file)?;
@@ -179,6 +192,18 @@ impl RestoreSource<'_> {
             "cannot restore from {}: its WAL is corrupt. Run `etcd-node inspect` for details, and restore from another member or a backup. {RESCUE_ADVICE}",
             dir.display()
         )))
+    }
+
+    /// Whether the state's revision is known only after a log has been applied.
+    pub(super) const fn has_v3_log(&self) -> bool {
+        matches!(self, Self::Dir { saved: SavedDir { has_log: true, is_v2_only: false, .. }, .. })
+    }
+
+    /// The member that wrote a source directory's log.
+    pub(super) fn member(&self, disk: &dyn Disk) -> Option<MemberId> {
+        let Self::Dir { dir, wal_dir, .. } = self else { return None };
+        let paths = DataPaths { data_dir: dir.clone(), wal_dir: wal_dir.clone() };
+        host::archives::member_of(disk, &paths)
     }
 
     /// Identifies the source in the audit log.

@@ -1,6 +1,7 @@
 //! Backups of a single-host cluster: scheduling, verification, restore, and the errors for damaged
 //! files and unusable directories.
 
+mod archives;
 mod drill;
 mod encrypted;
 mod identity;

@@ -30,12 +30,21 @@ pub(crate) const NO_KEY_HAS_PREFIX: &str = "no key has the";
 pub(crate) const NOT_ATOMIC: &str = "not atomic";
 pub(crate) const EXPECTED_REVISION: &str = "expected a revision";
 pub(crate) const ARCHIVED_IN: &str = "archived in";
+pub(crate) const SHORTER_ARCHIVE: &str = "may LACK ACKNOWLEDGED WRITES";
 pub(crate) const ALL_NODES: &str = "All nodes";
 pub(crate) const TRUNCATED: &str = "is truncated";
 pub(crate) const QUOTA_REMEDY: &str = "raises it again: then run `etcd-manager defrag --compact`";
 
 pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {
     format!("revision {revision}, {leases} leases")
+}
+
+pub(crate) fn most_complete_archive(node: impl Display) -> String {
+    format!("most complete archive: that of {node}")
+}
+
+pub(crate) fn log_reaches(revision: impl Display) -> String {
+    format!("its WAL, up to revision {revision}\n")
 }
 
 pub(crate) fn last_revision_of_epoch(epoch: impl Display) -> String {
