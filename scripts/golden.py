@@ -5,9 +5,10 @@ Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT SCENARIO...
 
 PROGRAMS holds the release's etcd-manager and etcd-node, and ETCD holds stock etcd 3.4 and its
 etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock, store,
-tokens, endpoints, eject and production; single-host, v2-backups and endpoints must follow backups.
-Each adds its own files to OUTPUT, and fails if they exist. Everything runs in private namespaces
-under /srv, so the files contain no local paths or names, and no process outlives the script.
+tokens, endpoints, job, limits, binary, eject and production; single-host, v2-backups, endpoints and
+job must follow backups. Each adds its own files to OUTPUT, and fails if they exist. Everything runs
+in private namespaces under /srv, so the files contain no local paths or names, and no process
+outlives the script.
 """
 
 import json
@@ -290,6 +291,77 @@ def record_endpoints(output: Path) -> None:
     etcd.wait()
     shutil.copytree("backups", output / "backups/endpoints")
     shutil.copytree("state", output / "backups/endpoints-state")
+
+
+def record_job(output: Path) -> None:
+    """Runs a job with included files before and after a loss of data, and accepts the loss."""
+    directory = enter("job")
+    etcd = spawn("/srv/bin/etcd", "--name=n1", "--data-dir=data")
+    wait_for("etcd serves", lambda: etcdctl("get", "key", "--write-out=json"))
+    Path(shutil.copy(output / "backups/backup.key", ".")).chmod(0o600)
+    Path("config").mkdir()
+    Path("config/token").write_text("secret\n")
+    create = (MANAGER, "backup", "create", "--endpoints=http://127.0.0.1:2379", "--to=backups")
+    options = ["--job=hourly", f"--include={directory}/config"]
+    options += ["--key-file=backup.key", "--state-dir=state"]
+    for number in range(20):
+        etcdctl("put", f"orders/{number}", "open")
+    run(*create, *options)
+    etcdctl("del", "orders/", "--prefix")
+    after_loss = json.loads(run(*create, *options, "--output=json", expect=[1]))
+    verify = (MANAGER, "backup", "verify", "--from=backups", "--offline-key=backup.key")
+    run(*verify, "--accept-loss", after_loss["id"])
+    etcd.terminate()
+    etcd.wait()
+    shutil.copytree("backups", output / "backups/job")
+
+
+def record_limits(output: Path) -> None:
+    """Restores a state far below an adopted cluster's revision, and applies the backups' limits."""
+    directory = enter("limits")
+    node = spawn("/srv/bin/etcd", "--name=n1", "--data-dir=low")
+    wait_for("etcd serves", lambda: etcdctl("put", "key", "value"))
+    etcdctl("snapshot", "save", "low.db")
+    node.terminate()
+    node.wait()
+    member = ("--name=n1", f"--data-dir={directory}/high")
+    bump = ("--for-etcd=3.4", "--bump-revision=5000000000000", "--mark-compacted")
+    cluster = "--initial-cluster=n1=http://localhost:2380"
+    run("/srv/bin/etcd-node", "restore", *member, *bump, cluster, "low.db")
+    node = spawn("/srv/bin/etcd", *member)
+    wait_for("etcd serves", lambda: etcdctl("put", "key", "later"))
+    # The agent waits for the process to disappear when it stops the node.
+    threading.Thread(target=node.wait, daemon=True).start()
+    run(MANAGER, "adopt", "--name=shop")
+    limits = 'fit-disk = true\nmax-local-bytes = "1GiB"\nmax-copy-bytes-per-second = "10MiB"\n'
+    with Path("cluster.toml").open("a") as spec:
+        spec.write(f'[backup]\nto = "backups"\n{limits}')
+    run(MANAGER, "apply")
+    wait_for(
+        "the member record has the revision",
+        lambda: any(b'"revision":5000' in it.read_bytes() for it in directory.glob("**/n1/stock")),
+    )
+    run(MANAGER, "restore", "--from-snapshot=low.db", "--confirm=shop")
+    run(MANAGER, "stop", "--agent")
+    save_with_log(next(directory.glob("**/control")), output / "control/limits")
+
+
+def record_binary(output: Path) -> None:
+    """Lets an agent store its etcd. A launcher for the real one keeps the copy small."""
+    enter("binary")
+    binary = ROOT / "bin/small-etcd"
+    source = '#include <unistd.h>\nint main(int n, char **v) { return execv("/srv/bin/etcd", v); }'
+    run("cc", "-s", "-Wl,-z,noseparate-code", "-xc", "-", "-o", str(binary), stdin=source)
+    run(MANAGER, "backup", "keygen", "offline.key")
+    recipient = re.findall("age1[a-z0-9]+", Path("offline.key").read_text())[0]
+    run(MANAGER, "backup", "keygen", "backup.key")
+    sections = f'[defaults]\nbinary = "{binary}"\n[backup]\nto = "backups"\ninclude-ca = true\n'
+    single_host_spec("shop", f'{sections}key-file = "backup.key"\nrecipients = ["{recipient}"]\n')
+    run(MANAGER, "apply")
+    wait_for("the binary is stored", lambda: list(Path("backups").glob("*/binaries/*")))
+    run(MANAGER, "stop", "--agent")
+    stored = next(Path("backups").glob("*/binaries"))
+    shutil.copytree(stored, output / "backups/binary" / stored.parent.name / stored.name)
 
 
 def record_eject(output: Path) -> None:
@@ -679,7 +751,9 @@ def record_production(output: Path) -> None:
     shutil.copy("offline.key", target)
     kit = next(off_host.glob("*/rebuild.json.age"))
     shutil.copytree(kit.parent / "kits", target / "off-host" / kit.parent.name / "kits")
-    shutil.copy(kit, target / "off-host" / kit.parent.name)
+    backup = max(kit.parent.glob("*.verified.json")).name.split(".")[0]
+    for file in (kit, *kit.parent.glob(f"{backup}.*")):
+        shutil.copy(file, target / "off-host" / kit.parent.name)
 
 
 SCENARIOS = {
@@ -692,6 +766,9 @@ SCENARIOS = {
     "store": record_store,
     "tokens": record_tokens,
     "endpoints": record_endpoints,
+    "job": record_job,
+    "limits": record_limits,
+    "binary": record_binary,
     "eject": record_eject,
     "production": record_production,
 }

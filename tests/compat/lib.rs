@@ -4,6 +4,7 @@
 #![cfg(test)]
 
 mod a4f8a3e;
+mod c9e29d8;
 mod e3bad29;
 mod golden;
 mod production;

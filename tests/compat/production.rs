@@ -29,7 +29,8 @@ use crate::{
     round_trip,
 };
 
-const RELEASES: [Golden; 3] = [Golden("5c026af"), Golden("a4f8a3e"), Golden("70d7c81")];
+const RELEASES: [Golden; 4] =
+    [Golden("5c026af"), Golden("a4f8a3e"), Golden("70d7c81"), Golden("c9e29d8")];
 const HOSTS: [&str; 3] = ["10.0.34.15", "10.0.34.16", "10.0.34.17"];
 const HOST_DIR: &str = "production/host/pki/hosts/10.0.34.15";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -106,8 +107,8 @@ fn the_state_of_stock_etcd_has_its_repair_and_recovery() {
 
 #[test]
 fn the_log_and_the_revocation_list_name_the_revoked_operator_and_the_removed_host() {
-    // `extra-names` replaced the issuer of each host of 70d7c81.
-    for (golden, replaced) in RELEASES.into_iter().zip([0, 0, HOSTS.len()]) {
+    // `extra-names` replaced the issuer of each host from 70d7c81 on.
+    for (golden, replaced) in RELEASES.into_iter().zip([0, 0, HOSTS.len(), HOSTS.len()]) {
         let serial = |file: &str| base::hex(&certificate(golden, file).serial);
         let files =
             ["production/revoked-operator/client.pem", "production/removed-host/issuer.pem"];

@@ -13,7 +13,7 @@ use crate::{
     production::{certificate, open},
 };
 
-const RELEASES: [Golden; 2] = [Golden("a4f8a3e"), Golden("70d7c81")];
+const RELEASES: [Golden; 3] = [Golden("a4f8a3e"), Golden("70d7c81"), Golden("c9e29d8")];
 pub(super) const OFFLINE_KEY: &str = "production/offline.key";
 
 fn text(golden: Golden, file: &str) -> String {
@@ -39,7 +39,7 @@ pub(super) fn read_kit(golden: Golden, destination: &str, key: &str) -> RebuildK
 
 #[test]
 fn rebuild_kits_are_read_completely() {
-    for (golden, version) in RELEASES.into_iter().zip([17, 18]) {
+    for (golden, version) in RELEASES.into_iter().zip([17, 18, 19]) {
         let kit = read_kit(golden, "production/off-host", OFFLINE_KEY);
         let trust = golden.state_of("production").trust;
         assert_eq!((kit.issuers, kit.revoked, kit.ca), (trust.issuers, trust.revoked, trust.ca));
@@ -55,7 +55,7 @@ fn rebuild_kits_are_read_completely() {
 
 #[test]
 fn the_offline_key_recovers_the_ca_and_the_secrets_of_the_hosts() {
-    for (golden, key) in RELEASES.into_iter().zip(["5l8gkkqt", "20f84xqj"]) {
+    for (golden, key) in RELEASES.into_iter().zip(["5l8gkkqt", "20f84xqj", "hkcsvtqs"]) {
         let kit = read_kit(golden, "production/off-host", OFFLINE_KEY);
         let archive = CaArchive::decrypt(&kit.ca.unwrap(), &keyring(golden, OFFLINE_KEY)).unwrap();
         let pki = tempfile::tempdir().unwrap();
