@@ -1,13 +1,15 @@
 //! Lets `init --from` work in a directory that already has the spec, such as a clone. That file is
 //! trusted, unlike the stored spec, which any writer of the backups could have changed.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use disk::Disk;
-use pki::store::{ISSUERS, Store};
-use spec::{ClusterSpec, Loaded};
+use pki::store::{AUTHORITY, ISSUERS, NEXT, Store};
+use spec::{ClusterSpec, Loaded, tls::BUNDLE_FILE};
+use tls::authority::fingerprints;
 
 use crate::{
+    connect::context,
     host_files::{self, read_file},
     outcome::{Failure, REFUSED},
     provision::enrol::tokens::shown,
@@ -40,6 +42,26 @@ pub(super) fn own_spec(
         return Ok(Some(own));
     };
     Err(Failure::new(REFUSED, format!("nothing was written: {} {fault}\n{advice}", shown(file))))
+}
+
+/// Refuses to replace the directory's CA with one that the operator does not know. Names prove
+/// nothing, and any writer of the backups can store a CA. After a rotation elsewhere, the operator's
+/// context has the new one.
+pub(super) fn check_stored_ca(pki: &Path, cluster: &str, stored: &str) -> Result<(), Failure> {
+    let read = |file: &Path| fingerprints(&fs::read_to_string(file).unwrap_or_default());
+    let mut known = read(&pki.join(AUTHORITY).join(BUNDLE_FILE));
+    let Some(own) = known.first().cloned() else { return Ok(()) };
+    known.extend(read(&pki.join(NEXT).join(BUNDLE_FILE)));
+    let cacert = context::load()?.find(cluster).and_then(|it| it.cacert.clone());
+    known.extend(cacert.iter().flat_map(|file| read(file)));
+    if known.iter().any(|it| it == stored) {
+        return Ok(());
+    }
+    let text = format!(
+        "nothing was written: the backups have the CA {stored}, but {dir} has the CA {own}\nCheck that --from names this cluster's backups. If its CA was replaced, confirm the first fingerprint with the operator who replaced it, move {dir} away, and run the command again",
+        dir = shown(&pki.join(AUTHORITY))
+    );
+    Err(Failure::new(REFUSED, text))
 }
 
 /// Archives the records of the lost hosts, so that new hosts can enrol at their addresses.

@@ -56,9 +56,9 @@ enum Refusal {
     )]
     InUse(String),
     #[error(
-        "you already have a context named {0}, with another CA than the backups. Run `etcd-manager context rename {0} NEW` or `etcd-manager context remove {0}` first"
+        "your context {name} does not trust the CA of the backups, {stored}. Check that --from names the right backups. If the context is outdated or belongs to another cluster, run `etcd-manager context rename {name} NEW` or `etcd-manager context remove {name}` first"
     )]
-    OtherContext(String),
+    OtherContext { name: String, stored: String },
 }
 
 impl From<Refusal> for Failure {
@@ -126,6 +126,9 @@ impl Recovered {
         };
         if is_in_use || !is_in_place && local.is_some() && local != fingerprint {
             return Err(Refusal::InUse(shown(&pki)).into());
+        }
+        if let Some(fingerprint) = fingerprint.as_deref().filter(|_| is_in_place) {
+            in_place::check_stored_ca(&pki, &stored.name, fingerprint)?;
         }
         let own_text = own.as_ref().map(|it| it.text.clone());
         let with_hosts =
@@ -260,7 +263,8 @@ impl Recovered {
             !file.exists() || self.fingerprint.iter().any(|it| bundle.contains(it))
         };
         if old.as_ref().is_some_and(|it| !it.cacert.as_ref().is_some_and(is_ours)) {
-            return Err(Refusal::OtherContext(name.clone()).into());
+            let stored = listed(self.fingerprint.clone());
+            return Err(Refusal::OtherContext { name: name.clone(), stored }.into());
         }
         let is_elsewhere = old.as_ref().is_some_and(|it| it.pki.as_ref() != Some(&self.pki));
         if let Some(pending) = &self.pending

@@ -63,6 +63,28 @@ fn init_writes_nothing_for_bad_backup_options_and_keeps_its_keys() -> Result<()>
     Ok(())
 }
 
+/// The golden files of two releases are those of two clusters named `prod`.
+#[test]
+fn a_clone_does_not_take_the_ca_of_another_cluster_with_its_name() -> Result<()> {
+    let site = Site::new(1)?;
+    let run = |code, script: &str| site.expect(code, OPERATOR, script);
+    let [stored, other] = ["c9e29d8", "70d7c81"].map(|release| {
+        format!("{}/tests/compat/testdata/{release}/production", env!("CARGO_MANIFEST_DIR"))
+    });
+    run(0, &format!("cp -r {stored}/cluster.toml {stored}/off-host {stored}/offline.key ."))?;
+    run(0, &format!("chmod 600 offline.key && install -D {other}/pki/ca/ca.pem pki/ca/ca.pem"))?;
+    let init = "etcd-manager init prod --from off-host --offline-key offline.key --yes";
+    let refused = run(5, init)?;
+    for golden in [&stored, &other] {
+        let bundle = fs::read_to_string(format!("{golden}/pki/ca/ca.pem"))?;
+        ensure!(refused.err.contains(&tls::authority::fingerprints(&bundle)[0]), "{refused:?}");
+    }
+    run(0, &format!("cmp {other}/pki/ca/ca.pem pki/ca/ca.pem && test ! -e pki/people"))?;
+    // The advised step works, and the directory's own CA is accepted.
+    run(0, &format!("mv pki/ca old && {init} && cmp {stored}/pki/ca/ca.pem pki/ca/ca.pem"))?;
+    run(0, init).map(drop)
+}
+
 #[test]
 fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Result<()> {
     let site = Site::new(1)?;
