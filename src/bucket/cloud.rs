@@ -3,6 +3,8 @@
 mod clients;
 mod listing;
 mod progress;
+#[cfg(test)]
+mod rejection_tests;
 
 use std::{
     error::Error,
@@ -35,7 +37,7 @@ use self::{
 };
 use crate::{
     credentials::{ConfigError, Credentials, Setting},
-    objects::{Listing, Objects, Refusal, StoreError},
+    objects::{Listing, Objects, Refusal, Rejection, StoreError},
 };
 
 /// Some stores copy the parts of an upload when it is completed.
@@ -43,19 +45,21 @@ const PART_COPY_MAX: Duration = Duration::from_secs(2);
 /// The most that one call reads into memory.
 const GET_BYTES_MAX: u64 = 1 << 30;
 const REASON_LETTERS_MAX: usize = 200;
-/// The codes of the stores, and the texts of the libraries, for wrong credentials or a wrong address.
-const MISCONFIGURED: [&str; 13] = [
+/// The codes of the stores, and the texts of the libraries, for credentials that are not accepted.
+const REJECTED: [&str; 6] = [
     "401 Unauthorized",
     "403 Forbidden",
     "AuthenticationFailed",
+    "ExpiredToken",
+    "InvalidToken",
+    "SignatureDoesNotMatch",
+];
+/// The same for a wrong address.
+const MISCONFIGURED: [&str; 6] = [
     "AuthorizationHeaderMalformed",
     "ContainerNotFound",
-    "ExpiredToken",
-    "InvalidAccessKeyId",
-    "InvalidToken",
     "NoSuchBucket",
     "PermanentRedirect",
-    "SignatureDoesNotMatch",
     "incorrectly configured region",
     "invalid peer certificate",
 ];
@@ -126,6 +130,19 @@ impl Cloud {
         Ok(sent?.0)
     }
 
+    /// Some stores deny the read of a missing object if listing is limited to a prefix. The listing
+    /// then decides whether the object exists.
+    fn denied_or_missing(&self, key: &str, error: io::Error) -> io::Error {
+        let is_missing = Rejection::of(&error) == Some(Rejection::Unspecific)
+            // Names are relative to the prefix, so the object itself has an empty one.
+            && self.list(key).is_ok_and(|listing| !listing.objects.contains_key(""));
+        if is_missing {
+            StoreError::io(ErrorKind::NotFound, format!("{key} does not exist"))
+        } else {
+            error
+        }
+    }
+
     /// A client that sends checksums, if their absence may be the cause of this error.
     fn checksum_client(&self, error: &io::Error) -> Option<Arc<dyn Client>> {
         let may_help = self.url.service == StoreService::S3
@@ -168,11 +185,13 @@ impl Objects for Cloud {
     fn size(&self, key: &str) -> io::Result<u64> {
         let (client, path) = self.at(key)?;
         run(ANSWER_MAX, async move { Ok(client.head(&path).await?.size) })
+            .map_err(|error| self.denied_or_missing(key, error))
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let ((client, path), options) = (self.at(key)?, GetOptions::new().with_range(range));
-        let answer = run(ANSWER_MAX, async move { client.get_opts(&path, options).await })?;
+        let answer = run(ANSWER_MAX, async move { client.get_opts(&path, options).await })
+            .map_err(|error| self.denied_or_missing(key, error))?;
         let bytes = answer.range.end - answer.range.start;
         if bytes > GET_BYTES_MAX {
             return Err(StoreError::io(
@@ -318,6 +337,8 @@ fn to_io_error(error: &object_store::Error) -> io::Error {
         Some(Refusal::Archived) => Refusal::Archived
             .io(format!("{reason}; restore the object from its archive tier first")),
         Some(refusal) => refusal.io(reason),
+        None if reason.contains("InvalidAccessKeyId") => Rejection::UnknownKey.io(reason),
+        None if REJECTED.iter().any(|it| reason.contains(it)) => Rejection::Unspecific.io(reason),
         None if MISCONFIGURED.iter().any(|it| reason.contains(it)) => {
             StoreError::misconfigured(ErrorKind::Other, reason)
         }

@@ -20,4 +20,4 @@ pub use credentials::{
     ConfigError, Credentials, Expiry, FileError, ProfileError, Selection, Variables,
 };
 pub use objects::{Listing, Objects, Refusal, StoreError};
-pub use probe::{Caveat, ProbeError};
+pub use probe::{Access, Caveat, ProbeError};

@@ -84,8 +84,30 @@ impl Refusal {
         io::Error::other(StoreError {
             reason: reason.into(),
             refusal: Some(self),
+            rejection: (self == Self::Denied).then_some(Rejection::Unspecific),
             is_transient: false,
         })
+    }
+}
+
+/// An answer that may be due to the credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    /// The store knows no active key with this ID.
+    UnknownKey,
+    /// The cause may also be the caller's network or clock.
+    Unspecific,
+}
+
+impl Rejection {
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref::<StoreError>()?.rejection
+    }
+
+    #[cfg(feature = "cloud")]
+    pub(crate) fn io(self, reason: String) -> io::Error {
+        let rejection = Some(self);
+        io::Error::other(StoreError { reason, refusal: None, rejection, is_transient: false })
     }
 }
 
@@ -95,18 +117,25 @@ impl Refusal {
 pub struct StoreError {
     reason: String,
     refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
     is_transient: bool,
 }
 
 impl StoreError {
     /// Wraps the reason in an [`io::Error`].
     pub fn io(kind: ErrorKind, reason: impl Into<String>) -> io::Error {
-        io::Error::new(kind, Self { reason: reason.into(), refusal: None, is_transient: true })
+        io::Error::new(
+            kind,
+            Self { reason: reason.into(), refusal: None, rejection: None, is_transient: true },
+        )
     }
 
     /// Like [`Self::io`], for an error that lasts until the credentials or the URL are corrected.
     pub fn misconfigured(kind: ErrorKind, reason: impl Into<String>) -> io::Error {
-        io::Error::new(kind, Self { reason: reason.into(), refusal: None, is_transient: false })
+        io::Error::new(
+            kind,
+            Self { reason: reason.into(), refusal: None, rejection: None, is_transient: false },
+        )
     }
 
     /// Whether an I/O error came from an object store, and the same call may succeed later.

@@ -1,11 +1,11 @@
-//! Checks with a small test object that a bucket can hold backups.
+//! Checks with a small test object that a bucket can hold backups, and that retired credentials fail.
 
 use std::{fmt, io};
 
 use bytes::Bytes;
 use spec::StoreUrl;
 
-use crate::{Bucket, Refusal};
+use crate::{Bucket, Refusal, objects::Rejection};
 
 /// A listing may lag behind a write for a moment.
 const LISTINGS_MAX: usize = 3;
@@ -58,7 +58,31 @@ pub enum ProbeError {
     NotListed,
 }
 
+/// The answer of a store to credentials that should no longer work.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Access {
+    Accepted,
+    Rejected,
+    /// The test proves nothing, for this reason.
+    Unknown(String),
+}
+
 impl Bucket {
+    /// Lists the bucket. A store may deny every request from this machine, so a denial counts only if
+    /// `successor`, the same bucket with the new credentials, can be listed.
+    #[must_use]
+    pub fn access(&self, successor: Option<&Self>) -> Access {
+        let Err(error) = self.list() else { return Access::Accepted };
+        match Rejection::of(&error) {
+            Some(Rejection::UnknownKey) => Access::Rejected,
+            Some(_) if successor.is_some_and(|it| it.list().is_ok()) => Access::Rejected,
+            Some(_) => Access::Unknown(format!(
+                "{error}. The new credentials do not work from this machine either, so the store may admit only the hosts"
+            )),
+            None => Access::Unknown(error.to_string()),
+        }
+    }
+
     /// Puts an object, reads it back, finds it in a listing and tries to delete it. A denied
     /// deletion is a caveat, not an error.
     pub fn probe(&self) -> Result<Vec<Caveat>, ProbeError> {

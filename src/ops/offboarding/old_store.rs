@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bucket::{Refusal, Selection, Variables};
+use bucket::{Selection, Variables};
 use disk::Disk;
 use spec::{ClusterSpec, StoreUrl};
 
@@ -75,10 +75,12 @@ impl<'a> OldStore<'a> {
         let copy = Some(self.copy()).filter(|it| it.exists())?;
         let mut access = Access::Rejected;
         for url in self.stores {
-            match open_store(url, &copy, self.disk).map(|bucket| bucket.list()) {
-                Ok(Ok(_)) => return Some(Access::Accepted(url.clone())),
-                Ok(Err(error)) if Refusal::of(&error) == Some(Refusal::Denied) => {}
-                Ok(Err(error)) => access = Access::Unknown(error.to_string()),
+            // An instance role would be this machine's, not the hosts'.
+            let new = self.has_secret().then(|| open_store(url, &self.current, self.disk).ok());
+            match open_store(url, &copy, self.disk).map(|old| old.access(new.flatten().as_ref())) {
+                Ok(bucket::Access::Accepted) => return Some(Access::Accepted(url.clone())),
+                Ok(bucket::Access::Rejected) => {}
+                Ok(bucket::Access::Unknown(cause)) => access = Access::Unknown(cause),
                 Err(error) => access = Access::Unknown(error.to_string()),
             }
         }
