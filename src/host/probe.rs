@@ -253,7 +253,8 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                 Err(reason) => (connection, warning) = (None, reason.to_string()),
             }
             if run.run != observed {
-                (observed, probes, failures, port) = (run.run, 0, 0, SharedPort::default());
+                (observed, probes, failures) = (run.run, 0, 0);
+                port.begin_run();
                 announce(&subject, &publish, first_probe(&run));
             }
         }
