@@ -303,6 +303,7 @@ impl Host {
             clock: self.settings.clock.clone(),
             policy: Arc::new(CommittedPolicy { host: Arc::downgrade(self) }),
             events: self.events.clone(),
+            start_lock: self.inspections.start_lock(name),
         };
         let supervisor = {
             let _runtime = self.supervision.enter();

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A policy that never restarts anything.
-struct StopOnly;
+pub(crate) struct StopOnly;
 
 impl RestartPolicy for StopOnly {
     fn limits(&self) -> RestartLimits {
@@ -107,8 +107,17 @@ pub async fn stop_left(
     let (events, _) = mpsc::channel(1);
     let state_dir = state_dir.to_owned();
     let policy = Arc::new(StopOnly);
-    let context =
-        SupervisorContext { manager, state_dir, disk: disk.clone(), clock, policy, events };
+    // These supervisors start nothing, so they can share the lock.
+    let start_lock = crate::start_lock::StartLock::default();
+    let context = SupervisorContext {
+        manager,
+        state_dir,
+        disk: disk.clone(),
+        clock,
+        policy,
+        events,
+        start_lock,
+    };
     let (mut running, mut failures) = (Vec::new(), Vec::new());
     for (name, dir) in &dirs {
         // A shim that has just been started has no record yet.

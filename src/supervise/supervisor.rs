@@ -7,6 +7,8 @@
 mod adopt;
 mod launch;
 mod restart;
+#[cfg(test)]
+mod tests;
 
 use std::{
     fmt,
@@ -30,6 +32,7 @@ use crate::{
     process::ProcessWatch,
     record::{NodeDir, Record, RunRecord, ShimConfig},
     restarts::RestartHistory,
+    start_lock::StartLock,
     state::{NodeEvent, NodeState, Phase},
 };
 
@@ -47,6 +50,7 @@ pub struct SupervisorContext {
     pub policy: Arc<dyn RestartPolicy>,
     /// Events are dropped, and only logged, if this channel is full.
     pub events: mpsc::Sender<NodeEvent>,
+    pub start_lock: StartLock,
 }
 
 impl fmt::Debug for SupervisorContext {
@@ -247,6 +251,7 @@ impl Task {
             Phase::Unknown { reason } => return Err(SupervisorError::StateUnknown { reason }),
             Phase::Foreign { .. } | Phase::Stopped | Phase::Held | Phase::BackingOff { .. } => {}
         }
+        let guard = self.context.start_lock.for_start().await;
         self.history.forget();
         // A restart with the same settings does not remove the cause of a crash.
         let is_unchanged = matches!(phase, Phase::Stopped)
@@ -255,7 +260,7 @@ impl Task {
             state.restarts = 0;
             state.crashes.retain(|_| is_unchanged);
         });
-        self.launch(config).await
+        self.launch(config, guard).await
     }
 
     fn on_stop(&mut self, answer: Answer) {

@@ -69,7 +69,13 @@ pub async fn examine_store(
     let paths = host.paths_of(node).ok_or(ExamineError::NoDirectory)?;
     let inspector = Binary::InTree.resolve(&host.settings.manager);
     let revision = divergence.revision;
-    let inspect = move || child::inspect_with_hash(&inspector, &paths, revision);
+    let guard = host.inspections.start_lock(node).for_inspection().await;
+    let inspect = move || {
+        if guard.has_started() {
+            return Err(std::io::Error::other("the node is running"));
+        }
+        child::inspect_with_hash(&inspector, &paths, revision)
+    };
     let document = tokio::task::spawn_blocking(inspect).await.map_err(std::io::Error::other)??;
     finding(serde_json::from_slice::<Report>(&document)?.backend, divergence)
 }

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use plan::{DataDir, Fact};
 use serde::Deserialize;
 use spec::{Binary, DataPaths};
-use supervise::{Cause, NodeState, Phase, child};
-use tokio::sync::watch;
+use supervise::{Cause, NodeState, Phase, StartLock, child};
+use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
     inspection::{Condition, Part},
@@ -34,6 +34,8 @@ pub(crate) struct Inspections {
     /// Incremented when an inspection finishes.
     changes: Arc<watch::Sender<u64>>,
     known: Mutex<BTreeMap<String, Inspection>>,
+    /// These outlast the supervisors, because an inspection can precede a node's first one.
+    start_locks: Mutex<BTreeMap<String, StartLock>>,
 }
 
 #[derive(Debug)]
@@ -81,7 +83,12 @@ impl Inspections {
         changes: Arc<watch::Sender<u64>>,
     ) -> Self {
         let inspector = Binary::InTree.resolve(manager);
-        Self { inspector, disk, changes, known: Mutex::default() }
+        Self { inspector, disk, changes, known: Mutex::default(), start_locks: Mutex::default() }
+    }
+
+    /// Every inspection of a node that is not fenced must hold this lock.
+    pub(crate) fn start_lock(&self, name: &str) -> StartLock {
+        self.start_locks.lock().entry(name.to_owned()).or_default().clone()
     }
 
     /// Returns the directory's state if the node's exit calls for an inspection and that has a
@@ -109,7 +116,13 @@ impl Inspections {
         drop(known);
         let (own, name) = (self.clone(), name.to_owned());
         tokio::task::spawn_blocking(move || {
-            let outcome = inspect(&own.inspector, &own.disk, &data_dir, wal_dir.as_deref());
+            let guard = Handle::current().block_on(own.start_lock(&name).for_inspection());
+            let outcome = if guard.has_started() {
+                Outcome::NotDamaged
+            } else {
+                inspect(&own.inspector, &own.disk, &data_dir, wal_dir.as_deref())
+            };
+            drop(guard);
             if let Some(inspection) = own.known.lock().get_mut(&name) {
                 inspection.outcome = Some(outcome);
             }

@@ -112,17 +112,22 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
             });
             continue;
         }
+        let Some(subject) = promise::subject(host, &location.node, *member).await else { continue };
+        // Taken before the phase is read, so that a stopped node stays stopped for its inspection.
+        let guard = host.inspections.start_lock(&location.node).for_inspection().await;
         // After a reboot the node may have no supervisor yet, and then it is not running.
         let kept = host.node(&location.node);
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());
-        let Some(subject) = promise::subject(host, &location.node, *member).await else { continue };
         let runs = kept.is_some();
         let running = kept.map(|kept| running(host, &kept, request.replaces));
         let elsewhere = host.others.as_ref().map_or(0, |others| others.epoch_elsewhere());
         let epoch =
             subject.epoch(&fence_request).max((elsewhere > 0).then(|| Epoch::new(elsewhere)));
-        let report =
-            tokio::task::spawn_blocking(move || subject.preview(&fence_request, running)).await;
+        let preview = move || {
+            let _guard = guard;
+            subject.preview(&fence_request, running)
+        };
+        let report = tokio::task::spawn_blocking(preview).await;
         let report =
             report.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string());
         // A member cannot be rebuilt for a binary that is missing or has an unknown format.

@@ -7,6 +7,7 @@ use crate::{
     error::SupervisorError,
     process::{ProcessId, ProcessWatch, data_dir_owner},
     record::{ExitRecord, Record, RunRecord, ShimConfig},
+    start_lock::StartGuard,
     state::Phase,
     supervisor::{Live, Task, adopt::Stray},
 };
@@ -27,7 +28,11 @@ enum FirstRecord {
 
 impl Task {
     /// Starts the node with this order, as the next run.
-    pub(crate) async fn launch(&mut self, mut config: ShimConfig) -> Result<(), SupervisorError> {
+    pub(crate) async fn launch(
+        &mut self,
+        mut config: ShimConfig,
+        mut guard: StartGuard,
+    ) -> Result<(), SupervisorError> {
         self.live = Live::Idle;
         self.publish.send_modify(|state| state.obstacle = None);
         let owner = data_dir_owner(&config.data_dir);
@@ -59,6 +64,7 @@ impl Task {
             }
             Ok(FirstRecord::Run(run)) => {
                 self.event(format!("started as pid {}", run.process.pid));
+                *guard = Some(run.process.clone());
                 self.watch(*run);
                 Ok(())
             }

@@ -25,6 +25,8 @@ impl Task {
         let Live::Pausing { config, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
             return;
         };
+        // The policy is asked afterwards, because an inspection can take long.
+        let guard = self.context.start_lock.for_start().await;
         // Checked first, so that data which appears between the two checks is not missed.
         let is_data_missing = self.context.policy.is_data_missing(&config);
         match self.context.policy.restart_config(&config) {
@@ -32,7 +34,7 @@ impl Task {
             Ok(_) if !self.context.policy.is_desired(&self.node) => self.set_phase(Phase::Stopped),
             Ok(config) => {
                 self.publish.send_modify(|state| state.restarts += 1);
-                if let Err(error) = self.launch(config).await {
+                if let Err(error) = self.launch(config, guard).await {
                     tracing::warn!(node = self.node, "cannot restart the node: {error}");
                 }
             }
