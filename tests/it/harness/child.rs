@@ -119,3 +119,15 @@ impl Drop for Process {
         panics::check_output(&self.log.display().to_string(), &String::from_utf8_lossy(&log));
     }
 }
+
+/// Sends SIGSTOP, and waits until every thread has stopped. Until then, the process can still answer.
+pub(crate) fn freeze(pid: Pid) -> Result<()> {
+    kill(pid, Signal::SIGSTOP)?;
+    wait::until_blocking(Duration::from_secs(30), "the process has stopped", || {
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let status = fs::read_to_string(thread?.path().join("status"))?;
+            anyhow::ensure!(status.contains("\nState:\tT"), "{status}");
+        }
+        Ok(())
+    })
+}

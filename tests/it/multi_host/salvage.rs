@@ -21,6 +21,7 @@ use super::{
     matrix::{await_whole, declared},
 };
 use crate::harness::{
+    child::freeze,
     hosts::{Build, Hosts, Profile, joined},
     note, phrases,
     release::Release,
@@ -71,7 +72,7 @@ fn put_recorded(hosts: &Hosts, numbers: &[u8], keys: Range<u32>) -> Result<i64> 
 fn lose_data(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     let pids = numbers.iter().map(|number| hosts.node_pid(*number).map(Pid::from_raw));
     let pids = pids.collect::<Result<Vec<_>>>()?;
-    pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGSTOP))?;
+    pids.iter().copied().try_for_each(freeze)?;
     for number in numbers {
         let directory = hosts.data_dir(*number);
         ensure!(directory.exists(), "{} is missing", directory.display());
@@ -175,7 +176,7 @@ fn committed_history_wins_over_the_uncommitted_tail_of_a_former_leader() -> Resu
     let followers = [hosts.node_pid(others[0])?, hosts.node_pid(others[1])?].map(Pid::from_raw);
     ask(&hosts, survivor, async move |client| {
         client.put("k10", "committed").await?;
-        followers.iter().try_for_each(|pid| kill(*pid, Signal::SIGSTOP))?;
+        followers.into_iter().try_for_each(freeze)?;
         let answer = tokio::time::timeout(Duration::from_secs(1), client.put("kghost", "")).await;
         ensure!(answer.is_err(), "it waits for a quorum: {answer:?}");
         Ok(())
@@ -208,8 +209,13 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
     hosts.start_agent(17)?;
     let (reason, command) = await_request(&hosts)?;
     ensure!(reason.contains(&phrases::recovery::gap_after(before)), "{reason}");
-    let evidence = hosts.run(&["recover", "--dry-run", "--output", "json"])?;
-    let evidence: Value = serde_json::from_str(&evidence.out)?;
+    // The stopped attempt lets the seed's node start again, and its log is unknown until it has.
+    let evidence = wait::until_blocking(SOON, "the dry run has a seed", || {
+        let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?;
+        let plan: Value = serde_json::from_str(&plan.out)?;
+        ensure!(plan["verdict"] == "choose", "{plan:#}");
+        Ok(plan)
+    })?;
     assert_eq!(evidence["expected_revision"], before, "{evidence:#}");
     assert_eq!(
         evidence["objections"],

@@ -49,7 +49,7 @@ fn lose_disks(hosts: &Hosts, victims: &[u8]) -> Result<()> {
     let nodes = victims.iter().map(|number| hosts.node_pid(*number).map(Pid::from_raw));
     let nodes = nodes.collect::<Result<Vec<_>>>()?;
     for (node, number) in nodes.iter().zip(victims) {
-        kill(*node, Signal::SIGSTOP)?;
+        crate::harness::child::freeze(*node)?;
         wipe(&hosts.data_dir(*number))?;
     }
     Ok(nodes.into_iter().try_for_each(|node| kill(node, Signal::SIGKILL))?)

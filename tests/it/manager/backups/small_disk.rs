@@ -2,7 +2,7 @@
 //! the retention, and restores that hardly fit. One machine is enough, because each host has its own
 //! budget; `multi_host::small_disks` has the production profile.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use disk::{Disk, Open, RealDisk};
@@ -120,11 +120,10 @@ async fn soak_only_confirmed_copies_leave_the_host_and_return_with_space_r22() -
     let settings = LOCAL.replace("'data/backups'", &to);
     let machine = Machine::new(&settings).await?;
     let Machine { managed, dir, .. } = &machine;
-    let in_bucket = || -> Result<usize> {
-        Ok(super::list(managed)?
-            .iter()
-            .filter(|it| it["folder"].to_string().contains("s3://"))
-            .count())
+    let in_bucket = || -> Result<BTreeSet<String>> {
+        let mut rows = super::list(managed)?;
+        rows.retain(|it| it["folder"].to_string().contains("s3://"));
+        Ok(rows.iter().filter_map(|it| it["id"].as_str().map(str::to_owned)).collect())
     };
 
     // Without `fit-disk`, the old backups stay, and new ones pass through.
@@ -134,10 +133,17 @@ async fn soak_only_confirmed_copies_leave_the_host_and_return_with_space_r22() -
     let before = in_bucket()?;
     (0..12).try_for_each(|_| managed.ended(&["backup", "create"], 0).map(drop))?;
     wait::until_blocking(SOON, "the new backups have left the host", || {
-        ensure!(verified(dir)?.len() <= before + 6, "{:?}", verified(dir));
+        ensure!(verified(dir)?.len() <= before.len() + 6, "{:?}", verified(dir));
         Ok(())
     })?;
-    ensure_safety!(machine.kept()? == 8 && in_bucket()? >= before + 12, "backups were deleted");
+    // The retention may prune the first scheduled backup, so the total says nothing.
+    let (kept, after) = (machine.kept()?, in_bucket()?);
+    let has_all = machine.planted.iter().all(|it| after.contains(it))
+        && after.difference(&before).count() >= 12;
+    ensure_safety!(
+        kept == 8 && has_all,
+        "backups were deleted: {kept} kept, {after:?} in the bucket"
+    );
 
     // `keep-last` protects all of them, so only a readable copy in the bucket lets them go.
     let settings = settings.replace("keep-last = 1", "keep-last = 40\nfit-disk = true");

@@ -42,7 +42,7 @@ async fn lost_with(kind: Kind, alarms: &[(usize, AlarmType)]) -> Result<(Managed
     }
     for (pid, node) in manager::pids(&status)?.into_iter().zip(["n1", "n2"]) {
         let pid = Pid::from_raw(i32::try_from(pid)?);
-        kill(pid, Signal::SIGSTOP)?;
+        crate::harness::child::freeze(pid)?;
         fs::remove_dir_all(managed.root().join("data").join(node))?;
         kill(pid, Signal::SIGKILL)?;
     }
