@@ -19,12 +19,16 @@ pub(crate) enum Release {
     Fourth,
     /// Commit 70d7c81: control entries up to version 18, numbered rebuild kits, saved tokens and
     /// backups by endpoints.
+    Fifth,
+    /// Commit c9e29d8: control entries up to version 19, job records, included files and stored
+    /// binaries.
     /// A test that needs a release to lack a feature must not use this name, which moves on.
     Latest,
 }
 
 impl Release {
-    const ALL: [Self; 5] = [Self::Oldest, Self::Second, Self::Third, Self::Fourth, Self::Latest];
+    const ALL: [Self; 6] =
+        [Self::Oldest, Self::Second, Self::Third, Self::Fourth, Self::Fifth, Self::Latest];
 
     pub(crate) const fn commit(self) -> &'static str {
         match self {
@@ -32,7 +36,8 @@ impl Release {
             Self::Second => "e3bad29",
             Self::Third => "5c026af",
             Self::Fourth => "a4f8a3e",
-            Self::Latest => "70d7c81",
+            Self::Fifth => "70d7c81",
+            Self::Latest => "c9e29d8",
         }
     }
 

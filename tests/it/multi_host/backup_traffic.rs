@@ -149,7 +149,7 @@ fn each_step_runs_once(server: Kind) -> Result<()> {
 #[test]
 fn soak_an_older_agent_is_read_once_and_blocks_the_rate_limit() -> Result<()> {
     let mut hosts =
-        Hosts::with_auth(Profile { build: Build::Released(Release::Latest), ..Profile::with("") })?;
+        Hosts::with_auth(Profile { build: Build::Released(Release::Fifth), ..Profile::with("") })?;
     hosts.install_on_workstation(Build::This)?;
     [15, 16].into_iter().try_for_each(|number| hosts.exchange(number, Build::This))?;
     let switch = hosts.network.switch()?;

@@ -143,7 +143,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     let released = Build::Released(release);
     let check_features = match release {
         Release::Oldest => refuses_what_is_new,
-        Release::Second | Release::Third | Release::Fourth | Release::Latest => {
+        Release::Second | Release::Third | Release::Fourth | Release::Fifth | Release::Latest => {
             backups_and_defragmentation_work
         }
     };

@@ -189,7 +189,7 @@ fn soak_a_file_is_restored_over_slow_links_that_fail() -> Result<()> {
 
 #[test]
 fn soak_an_older_agent_keeps_the_earlier_order_and_can_return_after_a_preparation() -> Result<()> {
-    let old = Build::Released(Release::Latest);
+    let old = Build::Released(Release::Fifth);
     let mut hosts = Hosts::with_auth(Profile { build: old, ..Profile::of(Kind::Ours) })?;
     hosts.install_on_workstation(Build::This)?;
     let revision = fill(&hosts)?;

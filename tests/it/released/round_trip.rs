@@ -344,6 +344,16 @@ fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_a4f8a3e() -> Result<(
 }
 
 #[test]
+fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_70d7c81() -> Result<()> {
+    upgrade_and_return(Release::Fifth, Kind::Ours, tempfile::tempdir()?.path())
+}
+
+#[test]
+fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_70d7c81() -> Result<()> {
+    upgrade_and_return(Release::Fifth, Kind::Real36, tempfile::tempdir()?.path())
+}
+
+#[test]
 fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_the_latest_release() -> Result<()> {
     upgrade_and_return(Release::Latest, Kind::Ours, tempfile::tempdir()?.path())
 }

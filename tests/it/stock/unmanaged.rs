@@ -374,7 +374,7 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
 /// A timer's state directory and backups outlive an upgrade and its rollback.
 #[tokio::test]
 async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build() -> Result<()> {
-    let released = Release::Latest.program("etcd-manager")?;
+    let released = Release::Fifth.program("etcd-manager")?;
     let cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
     let mut shell = Shell::new(&cluster)?;
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/70d7c81/backups");
@@ -400,5 +400,33 @@ async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build()
         last = next;
     }
     ensure_safety_eq!(checksums()?, before);
+    Ok(())
+}
+
+/// A job's included files, its accepted loss and its ownership outlive an upgrade and its rollback.
+#[tokio::test]
+async fn a_golden_job_is_exported_and_continued_by_either_build() -> Result<()> {
+    let released = Release::Latest.program("etcd-manager")?;
+    let cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let mut shell = Shell::new(&cluster)?;
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/c9e29d8/backups");
+    shell.variables.insert("GOLDEN", golden.to_owned());
+    shell.variables.insert("RELEASED", released.display().to_string());
+    shell.run(0, r#"cp -r "$GOLDEN"/{job,backup.key} .; chmod 600 backup.key"#)?;
+    let from = "--from job --offline-key backup.key";
+    shell.run(0, &format!("etcd-manager backup verify {from}"))?;
+    shell.run(0, &format!("etcd-manager backup export out.db {from}"))?;
+    ensure_safety_eq!(shell.run(0, "cat out.db.files/srv/job/config/token")?, "secret\n");
+
+    let create = "backup create --endpoints $URL --to job --job hourly --state-dir state \
+        --key-file backup.key --include out.db.files --keep-last 1";
+    // The golden backups are of another cluster.
+    let mut last = shell.json(1, &format!("etcdctl put k 0 >&2; etcd-manager {create}"))?;
+    ensure!(last["starts_epoch"] == true, "{last}");
+    for program in [r#""$RELEASED""#, "etcd-manager"] {
+        let next = shell.json(0, &format!("etcdctl put k 1 >&2; {program} {create}"))?;
+        ensure!(next["pruned"] == json!([last["id"]]), "{program}: {next}");
+        last = next;
+    }
     Ok(())
 }

@@ -67,7 +67,7 @@ async fn soak_jobs_of_one_cluster_are_combined_and_prune_only_their_own_backups(
     let mut cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
     let shell = Shell::new(&cluster)?;
     let old =
-        CREATE.replace("etcd-manager", &Release::Latest.program("etcd-manager")?.to_string_lossy());
+        CREATE.replace("etcd-manager", &Release::Fifth.program("etcd-manager")?.to_string_lossy());
     shell.run(
         0,
         &format!("{FILL}; {old} --to b --state-dir 1; etcdctl put x 1; {old} --to b --state-dir 2"),
