@@ -20,6 +20,7 @@ mod leftovers;
 mod metered;
 pub(crate) mod notes;
 mod pace;
+mod prune;
 mod remote;
 mod repair;
 pub(crate) mod replaced;
@@ -42,7 +43,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{Backup, BackupId, Keyring, RetentionVerdict, Verified};
+use backup::{BackupId, Keyring};
 use control::{BackupEntry, BackupRecord, ControlError, Entry, TakenBackup};
 use host::problem::ProblemCode;
 use spec::{BackupSpec, Retention};
@@ -57,7 +58,8 @@ use crate::{
         delegate::{Job, delegate},
         deltas::Triggers,
         dirs::BackupDirs,
-        error::{BackupError, Failure, Transient},
+        error::{BackupError, Transient},
+        prune::prune,
         standby::{Duty, Situation, Standby},
         take::Taken,
         upload::await_uploads,
@@ -73,6 +75,7 @@ pub(crate) use conflicts::Conflicts;
 pub(crate) use copy::chunks;
 pub(crate) use deltas::{RecorderCheck, auth_state, flush, record_deltas, record_now};
 pub(crate) use inspect::{check_files, inspect};
+pub(crate) use prune::prune_on_request;
 pub(crate) use repair::Repair;
 pub(crate) use retention_change::retention_risks;
 pub(crate) use space::SpaceBudget;
@@ -456,44 +459,6 @@ async fn note_failure(cluster: &AgentContext, id: Option<BackupId>, error: &Back
 
 async fn note(cluster: &AgentContext, entry: BackupEntry) -> Result<(), ControlError> {
     cluster.control.commit(Entry::Backup(entry)).await.map(drop)
-}
-
-/// Applies the retention rules to this host's directories, and stores the verification result from
-/// the control log in them.
-async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupError> {
-    let _guard = dirs.cluster.backups.lock.lock().await;
-    let now_s = base::unix_ms(dirs.cluster.host.settings.clock.wall()) / 1000;
-    let mut faults = Vec::new();
-    for store in dirs.stores.clone() {
-        let (desired, verified) = (dirs.spec.for_dirs(), record.verified.clone());
-        let (dir, level) = (store.dir().to_owned(), record.verification_level);
-        let work = move || {
-            let mut listed = store.list()?;
-            if let Some((id, at_ms)) = &verified {
-                let is_new = |it: &&mut Backup| {
-                    it.verified.is_none() && it.fault.is_none() && it.id.to_string() == *id
-                };
-                if let Some(backup) = listed.iter_mut().find(is_new) {
-                    let verified = Verified { level, ..Verified::new(*at_ms) };
-                    store.note_verified(backup.id, &verified)?;
-                    backup.verified = Some(verified);
-                }
-            }
-            let deltas = store.deltas()?;
-            let evaluated = backup::evaluate(&listed, &deltas, &desired, now_s);
-            for (candidate, verdict) in evaluated.backups {
-                if let RetentionVerdict::Delete(reason) = verdict {
-                    tracing::info!("deleting backup {}: {reason}", candidate.id);
-                    store.remove(candidate.id)?;
-                }
-            }
-            evaluated.deltas.into_iter().try_for_each(|(delta, _)| store.remove_delta(delta))?;
-            store.clear()
-        };
-        let done = dirs.work(&dir, work).await;
-        faults.extend(done.err().map(|why| format!("{}: {why}", dir.display())));
-    }
-    if faults.is_empty() { Ok(()) } else { Err(Failure::Directories(faults).into()) }
 }
 
 #[cfg(test)]

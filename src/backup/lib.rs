@@ -85,7 +85,9 @@ pub use packed_delta::PackedDelta;
 pub use polled::PolledDirectory;
 pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys, snapshot_keys};
-pub use retention::{Candidate, Evaluated, RetentionVerdict, evaluate, expired_before, expiring};
+pub use retention::{
+    Candidate, Evaluated, RetentionVerdict, evaluate, expired_before, expiring, rules_for,
+};
 pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{
     SavedDir, SnapshotFacts, copy_as_snapshot, has_writes, inspect_dir, read_saved_file,

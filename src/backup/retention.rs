@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fmt,
+    path::Path,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -13,7 +14,7 @@ use crate::{
     delta::DeltaId,
     id::BackupId,
     inventory::{FileId, Inventory},
-    store::Backup,
+    store::{Backup, Store},
 };
 
 const HOUR: u64 = 3600;
@@ -68,6 +69,29 @@ pub struct Evaluated {
     pub backups: Vec<(Candidate, RetentionVerdict)>,
     /// The deltas to delete, the earliest first, with the reason.
     pub deltas: Vec<(DeltaId, &'static str)>,
+}
+
+impl Evaluated {
+    /// A line with the verdict on each deleted delta and on each backup.
+    pub fn lines(&self) -> impl Iterator<Item = (FileId, String)> {
+        let deltas = self.deltas.iter().map(|(id, reason)| {
+            (FileId::Delta(*id), format!("{id}  {}", RetentionVerdict::Delete(reason)))
+        });
+        let backups = self.backups.iter();
+        deltas.chain(backups.map(|(it, why)| (FileId::Backup(it.id), format!("{}  {why}", it.id))))
+    }
+}
+
+/// The rules for one location; `None` if it is not among the destinations of `desired`.
+#[must_use]
+pub fn rules_for(desired: &BackupSpec, store: &Store) -> Option<BackupSpec> {
+    let location = store.dir().to_string_lossy();
+    let path = store.host().and_then(|host| location.strip_prefix(&format!("{host}:")));
+    let parent = Path::new(path.unwrap_or(&location)).parent()?;
+    if desired.stores.iter().any(|url| parent == Path::new(&url.to_string())) {
+        return Some(desired.clone());
+    }
+    desired.to.iter().any(|to| parent == to).then(|| desired.for_dirs())
 }
 
 /// Applies the retention rules to the files of a store.

@@ -27,6 +27,7 @@ pub mod own_certificate;
 pub mod planning;
 mod private_dir;
 pub mod provision;
+pub mod prune;
 pub mod rebuild;
 pub mod reporter;
 pub mod rescue;

@@ -409,6 +409,14 @@ impl Agent for Service {
         backups::check_files(&self.router.cluster, request.get_ref()).await.map(Response::new)
     }
 
+    async fn prune_backups(
+        &self,
+        request: Request<wire::agentpb::PruneBackupsRequest>,
+    ) -> Result<Response<wire::agentpb::PruneBackupsResponse>, Status> {
+        let asks_others = Origin::of(&request) == Origin::Operator;
+        backups::prune_on_request(self.router.cluster.clone(), asks_others).await.map(Response::new)
+    }
+
     async fn read_v2_keys(
         &self,
         request: Request<wire::agentpb::V2KeysRequest>,

@@ -1,8 +1,8 @@
 //! Counts the backups and deltas that a change of the retention would delete, for `plan` and `apply`.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
-use backup::{FileId, Inventory, ListedLocation, expiring};
+use backup::{FileId, Inventory, ListedLocation, expiring, rules_for};
 use plan::view::Risk;
 use spec::{BackupSpec, ClusterSpec};
 use wire::agentpb::StoreListing;
@@ -25,27 +25,20 @@ pub(crate) async fn retention_risks(
     let (mut texts, mut listed, now_s) = (Vec::new(), BTreeSet::new(), cluster.now_ms() / 1000);
     for ListedLocation { store, inventory } in catalog.sources() {
         let location = store.dir().display().to_string();
-        let is_directory = store.is_local() || store.host().is_some();
-        let path = store.host().and_then(|it| location.strip_prefix(&format!("{it}:")));
-        let path = std::path::Path::new(path.unwrap_or(&location));
-        let url = new.stores.iter().find(|url| path.starts_with(url.to_string()));
-        let rules = match url {
-            Some(url) if listed.insert(url) => [old.clone(), new.clone()],
-            None if is_directory && new.to.iter().any(|it| path.starts_with(it)) => {
-                [old.for_dirs(), new.for_dirs()]
-            }
-            _ => continue,
-        };
+        listed.extend(store.dir().parent());
+        let Some((old, new)) = rules_for(old, store).zip(rules_for(new, store)) else { continue };
+        let rules = [old, new];
         let host = cluster.host.name().filter(|_| store.is_local()).map(|it| format!("{it}:"));
         let host = host.unwrap_or_default();
         texts.extend(
             losses(inventory, &rules, now_s).map(|it| format!("deletes {it} in {host}{location}")),
         );
     }
-    let unlisted = new
-        .stores
-        .iter()
-        .filter(|url| old.keep != new.keep && old.stores.contains(url) && !listed.contains(url));
+    let unlisted = new.stores.iter().filter(|url| {
+        old.keep != new.keep
+            && old.stores.contains(url)
+            && !listed.contains(Path::new(&url.to_string()))
+    });
     problems.extend(unlisted.map(|url| format!("no agent has listed {url}")));
     texts.extend(
         problems.iter().map(|it| format!("may delete backups that were not counted: {it}")),

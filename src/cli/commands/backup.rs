@@ -13,19 +13,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::{History, ListedLocation, RetentionVerdict};
+use backup::History;
 use clap::{Args, Subcommand};
 use disk::{Disk, Open};
 use ops::{
     audit::{self, Audited},
     catalog::{
-        discover::{BackupSource, list_cluster_backups, spec_of},
+        discover::{BackupSource, list_cluster_backups},
         lease_warning::report_unknown_ttls,
         restore_point::{PointRequest, TimeRule, choose_and_read, fault_lines},
     },
     connect,
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
+    prune::Pruning,
     reporter::{Output, Reporter},
 };
 use tonic::{Code, Status};
@@ -94,8 +95,8 @@ pub(crate) enum BackupVerb {
     Export(Export),
     /// Delete backups that the retention rules do not keep
     ///
-    /// Prunes this machine's directories and the object stores. The agents do this automatically
-    /// after each backup.
+    /// Prunes every destination by the applied retention, as the agents do after each backup. See
+    /// docs/backups/reference.md#pruning
     Prune(Prune),
     /// Generate a backup encryption key and print its public key
     Keygen {
@@ -222,12 +223,14 @@ pub(crate) async fn run(
             let work = async |ui: &mut Ui| write(export, environment, ui).await;
             audited("backup-export", details, &export.source, environment, ui, work).await
         }
-        BackupVerb::Prune(prune) if prune.dry_run => delete(prune, environment, ui).await,
         BackupVerb::Prune(prune) => {
             let source = BackupSource::of_spec(prune.spec.file.clone(), prune.tls.clone());
-            let work =
-                async |ui: &mut Ui| delete(prune, environment, ui).await.map(|_| String::new());
-            audited("backup-prune", String::new(), &source, environment, ui, work).await
+            let pruning = Box::pin(Pruning::new(&source, prune.dry_run, environment, ui)).await?;
+            if prune.dry_run {
+                Box::pin(pruning.preview(ui)).await
+            } else {
+                Box::pin(pruning.run(ui)).await
+            }
         }
         BackupVerb::Keygen { out } => keygen(out, &*environment.disk, ui),
     }
@@ -334,37 +337,4 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         ui.line(&format!("exported revision {revision} to {out}, from backup {id} and its deltas"));
     }
     Ok(format!("revision {revision} from backup {id}"))
-}
-
-async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let source = BackupSource::of_spec(prune.spec.file.clone(), prune.tls.clone());
-    let spec = spec_of(&source).await?;
-    let Some(backup_spec) = &spec.backup else { return Ok(Outcome::Done) };
-    let now_s = base::unix_ms(environment.clock.wall()) / 1000;
-    let backups = list_cluster_backups(&source, environment, ui).await?;
-    // Other hosts prune their own directories.
-    let sources = backups.catalog.sources().iter();
-    let own: Vec<_> =
-        sources.filter(|it| it.store.is_local() || it.store.bucket().is_some()).collect();
-    if own.is_empty() {
-        ui.line("this machine has no backups to prune");
-    }
-    for ListedLocation { store, inventory } in own {
-        ui.line(&format!("{}:", store.dir().display()));
-        let rules = if store.bucket().is_some() { backup_spec } else { &backup_spec.for_dirs() };
-        let verdicts = backup::evaluate(&inventory.backups, &inventory.deltas, rules, now_s);
-        for (delta, reason) in verdicts.deltas {
-            if !prune.dry_run {
-                store.remove_delta(delta)?;
-            }
-            ui.line(&format!("{delta}  {}", RetentionVerdict::Delete(reason)));
-        }
-        for (candidate, verdict) in verdicts.backups {
-            if matches!(verdict, RetentionVerdict::Delete(_)) && !prune.dry_run {
-                store.remove(candidate.id)?;
-            }
-            ui.line(&format!("{}  {verdict}", candidate.id));
-        }
-    }
-    Ok(Outcome::Done)
 }

@@ -32,7 +32,7 @@ use crate::harness::{
     mount::SmallDisk,
     oracle::{self, Kind, Version},
     phrases,
-    safety::ensure_safety_eq,
+    safety::{ensure_safety, ensure_safety_eq},
     skip, wait,
 };
 
@@ -351,7 +351,7 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
 }
 
 #[test]
-fn prune_works_without_an_agent() -> Result<()> {
+fn prune_follows_the_applied_retention_with_and_without_an_agent() -> Result<()> {
     // With deltas, a scheduled backup that precedes the manual one would be kept as their base.
     let times = "[backup]\nto = \"backups\"\nevery = \"1s\"\ndeltas = false\n";
     let managed = Managed::new(1, &format!("{times}verify = false\nkeep-last = 9\n"))?;
@@ -362,17 +362,44 @@ fn prune_works_without_an_agent() -> Result<()> {
         ensure!(list(&managed)?.len() > 4);
         Ok::<_, anyhow::Error>(())
     })?;
-    managed.ended(&["stop", "--agent"], 0)?;
-    let before = list(&managed)?.len();
+    let times = times.replace("1s", "24h");
+    managed.write_spec(&format!("{times}verify = false\nkeep-last = 50\n"))?;
+    managed.ended(&["apply"], 0)?;
+    let ids = || anyhow::Ok(Vec::from_iter(list(&managed)?.iter().map(|it| it["id"].clone())));
+    let before = ids()?;
     let none =
         "keep-last = 1\nkeep-hourly = 0\nkeep-daily = 0\nkeep-weekly = 0\nkeep-monthly = 0\n";
-    managed.write_spec(&format!("{times}{none}"))?;
+    managed.write_spec(&format!("{times}verify = false\n{none}"))?;
+    let preview = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
+    let marked = preview.matches(phrases::backup::DELETED_ONCE_APPLIED).count();
+    ensure!(marked >= before.len() - 2, "all but the latest and the manual one: {preview}");
+    let prune_keeps_all = || {
+        let output = managed.ended(&["backup", "prune"], 0)?;
+        let after = ids()?;
+        ensure_safety!(before.iter().all(|id| after.contains(id)), "{output}");
+        ensure!(output.contains(phrases::backup::RETENTION_DIFFERS), "{output}");
+        anyhow::Ok(())
+    };
+    prune_keeps_all()?;
+    managed.ended(&["stop", "--agent"], 0)?;
+    prune_keeps_all()?;
+
+    // The files return after the agent has pruned them by the shorter retention.
+    let dir = PathBuf::from(list(&managed)?[0]["folder"].as_str().context("a directory")?);
+    let paths = fs::read_dir(dir)?.flatten().map(|it| it.path()).filter(|it| it.is_file());
+    let files = paths.map(|it| Ok((fs::read(&it)?, it))).collect::<Result<Vec<_>>>()?;
+    managed.ended(&["apply"], 0)?;
+    managed.ended(&["backup", "prune"], 0)?;
+    let kept = ids()?;
+    ensure!(kept.len() <= 2, "the latest backup and the manual one: {kept:?}");
+    managed.ended(&["stop", "--agent"], 0)?;
+    files.iter().try_for_each(|(content, path)| disk::replace(&disk::RealDisk, path, content))?;
     let output = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
     ensure!(output.contains(phrases::backup::PRUNED_BY_RETENTION), "{output}");
-    assert_eq!(list(&managed)?.len(), before, "the command must not change the backups");
+    ensure!(ids()?.len() >= before.len(), "a dry run must not change the backups");
     let output = managed.ended(&["backup", "prune"], 0)?;
     ensure!(output.contains(phrases::backup::KEPT_AS_MANUAL), "{output}");
-    assert_eq!(list(&managed)?.len(), 2, "the latest backup and the manual one");
+    assert_eq!(ids()?, kept);
     Ok(())
 }
 

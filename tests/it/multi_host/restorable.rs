@@ -123,6 +123,11 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     let listed = ended(&hosts, &["backup", "list"], 0)?;
     ensure!(listed.contains("10.0.34.17:/") && listed.contains(&deltas::up_to(5)), "{listed}");
     ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains(&deltas::intact_up_to(5)));
+    for command in [&["backup", "prune", "--dry-run"][..], &["backup", "prune"]] {
+        let verdicts = ended(&hosts, command, 0)?;
+        let is_listed = |number| verdicts.contains(&format!("10.0.34.{number}:/"));
+        ensure!(hosts.numbers.iter().all(is_listed), "{verdicts}");
+    }
     etcdctl(&hosts, &["del", "k", "--prefix"])?;
     hosts
         .shell(16, "/usr/local/bin/etcd-manager restore --prefix k --revision 5 --confirm many")?;

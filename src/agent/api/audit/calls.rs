@@ -52,6 +52,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("Defragment", "defrag", Operation(LastLine, defragment)),
     ("CreateBackup", "backup-create", Operation(LastLine, no_details)),
     ("VerifyBackup", "backup-verify", Operation(LastLine, |it| Some(decode::<pb::VerifyBackupRequest>(it).id))),
+    ("PruneBackups", "backup-prune", Operation(Status, no_details)),
     ("Recover", "recover", Operation(Recovery, recover)),
     ("BeginSuccessor", "control-recover", Operation(Status, |it| Some(lost(&decode::<pb::MajorityRequest>(it).confirm_lost)))),
     ("PurgeArchive", "archives-purge", Operation(Status, purge)),

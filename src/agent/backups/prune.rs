@@ -1,0 +1,150 @@
+//! Applies the applied spec's retention: after each backup, and for `backup prune`.
+
+use std::{io, sync::Arc};
+
+use backup::{Backup, Evaluated, RetentionVerdict, Store, Verified};
+use control::BackupRecord;
+use futures::future::join_all;
+use spec::BackupSpec;
+use tonic::{Code, Status};
+use wire::agentpb::{PruneBackupsRequest, PruneBackupsResponse};
+
+use super::{
+    catalog,
+    dirs::BackupDirs,
+    error::{BackupError, Failure},
+    remote,
+};
+use crate::{admission::Operation, cluster::AgentContext, progress::forwarded};
+
+/// Applies the retention rules to this host's directories, and stores the verification result from
+/// the control log in them.
+pub(super) async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupError> {
+    let errors = prune_directories(dirs, record).await.errors;
+    if errors.is_empty() { Ok(()) } else { Err(Failure::Directories(errors).into()) }
+}
+
+/// The applied rules, unless a recovery has started that may read the files.
+fn current_rules(cluster: &AgentContext) -> Option<BackupSpec> {
+    cluster.admit(Operation::DataUpkeep).ok()?;
+    cluster.spec().ok()??.backup.clone()
+}
+
+async fn prune_directories(dirs: &BackupDirs, record: &BackupRecord) -> PruneBackupsResponse {
+    let mut report = PruneBackupsResponse::default();
+    let _guard = dirs.cluster.backups.lock.lock().await;
+    // The retention may have been raised while the lock was held by a backup.
+    let Some(rules) = current_rules(&dirs.cluster).filter(|it| it.to == dirs.spec.to) else {
+        let text = "the settings have changed or a recovery has started, so nothing was deleted";
+        report.warnings.push(format!("host {}: {text}", dirs.host));
+        return report;
+    };
+    let now_s = dirs.cluster.now_ms() / 1000;
+    for store in &dirs.stores {
+        let (owned, rules, record) = (store.clone(), rules.for_dirs(), record.clone());
+        let work = move || {
+            copy_verification(&owned, &record)?;
+            prune_store(&owned, &rules, now_s)
+        };
+        add(&mut report, &dirs.location(store), dirs.work(store.dir(), work).await);
+    }
+    report
+}
+
+fn copy_verification(store: &Store, record: &BackupRecord) -> io::Result<()> {
+    let Some((Ok(id), at_ms)) = record.verified.as_ref().map(|(id, at)| (id.parse(), *at)) else {
+        return Ok(());
+    };
+    let is_new = |it: Backup| it.verified.is_none() && it.fault.is_none();
+    if store.find(id)?.is_some_and(is_new) {
+        let verified = Verified { level: record.verification_level, ..Verified::new(at_ms) };
+        store.note_verified(id, &verified)?;
+    }
+    Ok(())
+}
+
+fn prune_store(store: &Store, rules: &BackupSpec, now_s: u64) -> io::Result<Evaluated> {
+    let evaluated = backup::evaluate(&store.list()?, &store.deltas()?, rules, now_s);
+    for (candidate, verdict) in &evaluated.backups {
+        if let RetentionVerdict::Delete(reason) = verdict {
+            tracing::info!("deleting backup {}: {reason}", candidate.id);
+            store.remove(candidate.id)?;
+        }
+    }
+    evaluated.deltas.iter().try_for_each(|(delta, _)| store.remove_delta(*delta))?;
+    store.clear()?;
+    Ok(evaluated)
+}
+
+fn add(report: &mut PruneBackupsResponse, location: &str, pruned: Result<Evaluated, BackupError>) {
+    match pruned {
+        Ok(evaluated) => {
+            report.lines.push(format!("{location}:"));
+            report.lines.extend(evaluated.lines().map(|(_, line)| line));
+        }
+        Err(why) => report.errors.push(format!("{location}: {why}")),
+    }
+}
+
+/// Prunes this host's directories. The leader agent also prunes the object stores, because only its
+/// spec is certain to be the latest.
+async fn prune_here(cluster: &Arc<AgentContext>) -> Result<PruneBackupsResponse, Status> {
+    let dirs = BackupDirs::of(cluster).await?;
+    let record = cluster.control.state().backup.clone().unwrap_or_default();
+    let mut report = prune_directories(&dirs, &record).await;
+    report.errors.extend(dirs.faults.iter().map(|why| format!("host {}: {why}", dirs.host)));
+    let rules = current_rules(cluster).filter(|it| *it == dirs.spec);
+    let Some(rules) = rules.filter(|_| cluster.leader_term().is_some()) else { return Ok(report) };
+    let ((stores, faults), now_s) = (remote::stores(&dirs).await, cluster.now_ms() / 1000);
+    report.errors.extend(faults);
+    for store in stores {
+        let (location, rules) = (dirs.location(&store), rules.clone());
+        let pruned = remote::blocking(move || Ok(prune_store(&store, &rules, now_s)?)).await;
+        add(&mut report, &location, pruned);
+    }
+    *cluster.backups.store_checks.lock() += 1;
+    Ok(PruneBackupsResponse { covers_stores: true, ..report })
+}
+
+/// Answers `PruneBackups`. With `asks_others`, every host prunes.
+pub(crate) async fn prune_on_request(
+    cluster: Arc<AgentContext>,
+    asks_others: bool,
+) -> Result<PruneBackupsResponse, Status> {
+    cluster.admit(Operation::DataUpkeep).map_err(|why| {
+        Status::failed_precondition(format!("cannot prune the backups now: {why}"))
+    })?;
+    let hosts = if asks_others { catalog::other_hosts(&cluster) } else { Vec::new() };
+    let others = hosts.iter().map(|host| async {
+        let mut agent = catalog::agent_of(&cluster, host)?;
+        Ok::<_, Status>(agent.prune_backups(forwarded(PruneBackupsRequest {})).await?.into_inner())
+    });
+    // A caller that disconnects must not release the lock while files are being deleted.
+    let shared = cluster.clone();
+    let own = tokio::spawn(async move { Box::pin(prune_here(&shared)).await });
+    let (own, others) = tokio::join!(own, join_all(others));
+    let mut report = match own.map_err(|error| Status::internal(error.to_string()))? {
+        Err(status) if hosts.is_empty() => return Err(status),
+        own => own.unwrap_or_else(|status| PruneBackupsResponse {
+            errors: vec![status.message().to_owned()],
+            ..Default::default()
+        }),
+    };
+    for (host, answer) in hosts.iter().zip(others) {
+        match answer {
+            Ok(other) => {
+                report.lines.extend(other.lines);
+                report.warnings.extend(other.warnings);
+                report.errors.extend(other.errors);
+                report.covers_stores |= other.covers_stores;
+            }
+            Err(status) if status.code() == Code::Unimplemented => report.warnings.push(format!(
+                "host {host} runs an older build, which prunes only after each backup"
+            )),
+            Err(status) => report
+                .warnings
+                .push(format!("host {host} was not pruned: {}", catalog::describe(&status))),
+        }
+    }
+    Ok(report)
+}
