@@ -71,6 +71,15 @@ impl Point {
         (is_complete && missing(&self.deltas, &deltas).is_empty()).then(|| files.collect())
     }
 
+    /// The files of a part, in the order of their deletion.
+    #[must_use]
+    pub fn files(&self, part: Part) -> Vec<FileId> {
+        match part {
+            Part::Backup => vec![FileId::Backup(self.id)],
+            Part::Deltas => self.deltas.iter().rev().copied().map(FileId::Delta).collect(),
+        }
+    }
+
     #[must_use]
     pub const fn bytes(&self, part: Part) -> u64 {
         match part {
@@ -97,11 +106,9 @@ pub fn history(directory: usize, files: &Inventory, rules: &BackupSpec, now_s: u
     let runs = runs(&Vec::from_iter(files.deltas.iter().map(|(id, _)| *id)));
     let state = |id: BackupId| (id.epoch, id.revision);
     let up_to = |id| files.deltas.partition_point(|(delta, _)| state(delta.end) <= state(id));
-    // Recording continues from the last delta.
-    let last = files.deltas.len().saturating_sub(1);
     let points = intact.iter().enumerate().map(|(index, backup)| {
         let (id, next) = (backup.id, intact.get(index + 1).map(|it| it.id));
-        let deltas = &files.deltas[up_to(id).min(last)..next.map_or(last, up_to).min(last)];
+        let deltas = &files.deltas[up_to(id)..next.map_or(files.deltas.len(), up_to)];
         let backup_cost = match next {
             None => Cost::Essential,
             _ if Some(id) == verified => Cost::Essential,

@@ -106,6 +106,24 @@ fn the_newest_verified_backup_and_all_later_deltas_are_essential() {
 }
 
 #[test]
+fn the_base_of_the_last_delta_is_deleted_only_together_with_it_r22() {
+    // Nothing was written after a restore, or after the later backups.
+    for epoch in [2, 1] {
+        let mut files = hourly(6, 700);
+        files.deltas.truncate(1);
+        for backup in &mut files.backups[..4] {
+            backup.id.epoch = epoch;
+        }
+        let mut points = points(&files);
+        assert_eq!(points[0].deltas, [files.deltas[0].0]);
+        points[1..].iter_mut().for_each(|it| it.backup_cost = Cost::Essential);
+        assert_eq!(when_short_of(10, &points), [(0, Part::Backup), (0, Part::Deltas)].into());
+        points[0].delta_cost = Cost::Unsent;
+        assert_eq!(when_short_of(10, &points), BTreeSet::new());
+    }
+}
+
+#[test]
 fn only_a_lasting_shortage_counts_r22() {
     let mut space = LastingSpace::default();
     let mut at = |s, free, own| space.observe(Duration::from_secs(s), free, own, 500);

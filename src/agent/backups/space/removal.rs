@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use backup::{
-    DeltaId, FileId, Inventory, ListedLocation,
+    DeltaId, FileId, ListedLocation, Revisions,
     budget::{Cost, Item, Part, Point},
     expiring,
 };
@@ -25,7 +25,8 @@ pub(super) async fn remove(
     off_host: &OffHost,
     events: &mut Vec<Entry>,
 ) -> Result<(), BackupError> {
-    for (directory, ListedLocation { store, inventory }) in listings.iter().enumerate() {
+    for (directory, listing) in listings.iter().enumerate() {
+        let store = &listing.store;
         let parts = items.iter().map(|(index, part)| (&points[*index], *part));
         let (mut removed, mut result) = (Vec::new(), Ok(()));
         for (point, part) in parts.filter(|(point, _)| point.directory == directory) {
@@ -55,7 +56,7 @@ pub(super) async fn remove(
             TRIMMED.store(&dirs.cluster, Some(trimmed)).await;
         }
         if !removed.is_empty() {
-            let text = describe(&removed, off_host) + &released(dirs, inventory, &removed);
+            let text = describe(&removed, off_host) + &side_effects(dirs, listing, &removed);
             events.push(Entry::event(format!("{}: {text}", dirs.location(store))));
         }
         result?;
@@ -63,19 +64,21 @@ pub(super) async fn remove(
     Ok(())
 }
 
-/// Names the backups that the retention has kept only as the base of the deleted deltas.
-fn released(dirs: &BackupDirs, before: &Inventory, removed: &[(&Point, Part)]) -> String {
-    let mut after = before.clone();
-    for (point, part) in removed {
-        match part {
-            Part::Backup => after.backups.retain(|it| it.id != point.id),
-            Part::Deltas => after.deltas.retain(|(id, _)| point.deltas.binary_search(id).is_err()),
-        }
-    }
+/// Names the backups that the retention has kept only as the base of the deleted deltas, and the
+/// revisions in remaining files that depended on the deleted ones.
+fn side_effects(dirs: &BackupDirs, listing: &ListedLocation, removed: &[(&Point, Part)]) -> String {
+    let gone = BTreeSet::from_iter(removed.iter().flat_map(|(point, part)| point.files(*part)));
+    let (before, after) = (&listing.inventory, listing.inventory.without(|it| gone.contains(&it)));
     let (rules, now_s) = (dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
     let [old, new] = [before, &after].map(|files| expiring(files, &rules, now_s));
     let backups = new.difference(&old).filter(|it| matches!(it, FileId::Backup(_)));
-    backups.map(|backup| format!("; without those deltas, {backup} expires here too")).collect()
+    let backups = backups.map(|it| format!("; without those deltas, {it} expires here too"));
+    let mut known = listing.restorable_with(after);
+    known.extend(gone.into_iter().map(Revisions::of));
+    let cut_off = Revisions::without(&listing.restorable_with(before.clone()), &known).into_iter();
+    backups
+        .chain(cut_off.map(|it| format!("; this directory also no longer restores {it}")))
+        .collect()
 }
 
 fn describe(removed: &[(&Point, Part)], off_host: &OffHost) -> String {
