@@ -18,6 +18,7 @@ pub mod budget;
 mod catalog;
 mod chain;
 mod compose;
+mod deletion;
 mod delta;
 #[cfg(test)]
 mod delta_reference;
@@ -64,6 +65,7 @@ pub use catalog::{
 };
 pub use chain::runs;
 pub use compose::{Base, History};
+pub use deletion::{Deletion, Reason, StillNeeded};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
 pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};

@@ -34,9 +34,9 @@ use crate::{
     chain::missing,
     delta::DeltaId,
     id::BackupId,
-    inventory::Inventory,
+    inventory::{FileId, Inventory},
     manifest::Manifest,
-    retention::{RetentionVerdict, evaluate},
+    retention::evaluate,
     store::{Backup, Store, deltas_in, ids, set_aside_in},
 };
 
@@ -401,15 +401,6 @@ impl Uploader {
         Ok(())
     }
 
-    fn remove_deltas(&mut self, goes: impl Fn(&DeltaId) -> bool) -> io::Result<()> {
-        for id in self.delta_ids().into_iter().filter(goes) {
-            self.store.remove_delta(id)?;
-            self.deltas.remove(&id);
-            self.deletion_refusal = None;
-        }
-        Ok(())
-    }
-
     /// Sends the missing deltas. They are matched by revision, because each host splits its deltas
     /// differently. They are encrypted again with the current keys.
     fn send_deltas(&mut self, dirs: &[Listed<'_>]) -> io::Result<Step> {
@@ -458,25 +449,30 @@ impl Uploader {
         };
         let backups: Vec<Backup> = self.backups.values().cloned().collect();
         let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
-        let evaluated = evaluate(&backups, &deltas, desired, now_s);
-        for (candidate, verdict) in evaluated.backups {
-            if matches!(verdict, RetentionVerdict::Delete(_)) {
-                self.store.remove(candidate.id)?;
-                self.backups.remove(&candidate.id);
-                self.pruned.insert(candidate.id);
-                self.deletion_refusal = None;
+        let mut evaluated = evaluate(&backups, &deltas, desired, now_s);
+        let has_more = evaluated.deltas.len() > DELTAS_A_STEP;
+        evaluated.deltas.truncate(DELTAS_A_STEP);
+        // A listing can take minutes, and the deltas must not wait for it.
+        let (listed, due) = (backups.iter().map(|it| it.id), Vec::from_iter(evaluated.deletions()));
+        self.store.delete_among(listed, &due, desired.verify, |deletion| {
+            self.deletion_refusal = None;
+            match deletion.file {
+                FileId::Backup(id) => {
+                    self.backups.remove(&id);
+                    self.pruned.insert(id);
+                }
+                FileId::Delta(id) => {
+                    self.deltas.remove(&id);
+                    self.pruned_deltas = self.pruned_deltas.max(Some(id.end));
+                }
             }
-        }
+        })?;
         if self.backups.len() < backups.len()
             && let Some(files) = &self.backup_files
         {
             self.store.clear_among(files)?;
         }
-        let gone: Vec<DeltaId> =
-            evaluated.deltas.iter().take(DELTAS_A_STEP).map(|(id, _)| *id).collect();
-        self.remove_deltas(|id| gone.contains(id))?;
-        self.pruned_deltas = self.pruned_deltas.max(gone.last().map(|id| id.end));
-        self.has_changed = evaluated.deltas.len() > gone.len();
+        self.has_changed = has_more;
         let kept = self.delta_ids();
         for id in self.quarantined.clone() {
             if missing(&[id], &kept).is_empty() || Some(id.end) <= self.pruned_deltas {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use backup::{FileId, ListedLocation, RetentionVerdict, evaluate, expiring, rules_for};
+use backup::{FileId, ListedLocation, evaluate, expiring, rules_for};
 use spec::{BackupSpec, ClusterSpec};
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{
@@ -170,16 +170,10 @@ impl<'a> Pruning<'a> {
             reporter.line("this machine has no backups to prune");
         }
         let mut errors = Vec::new();
-        for ListedLocation { store, inventory } in &own {
+        for ListedLocation { store, .. } in &own {
             let Some(rules) = rules_for(&self.rules, store) else { continue };
             let location = store.dir().display();
-            let verdicts = evaluate(&inventory.backups, &inventory.deltas, &rules, self.now_s());
-            let mut expired =
-                verdicts.backups.iter().filter(|it| matches!(it.1, RetentionVerdict::Delete(_)));
-            let pruned = expired
-                .try_for_each(|(backup, _)| store.remove(backup.id))
-                .and_then(|()| verdicts.deltas.iter().try_for_each(|it| store.remove_delta(it.0)));
-            match pruned.map(|()| verdicts) {
+            match store.prune(&rules, self.now_s(), drop) {
                 Ok(verdicts) => {
                     reporter.line(&format!("{location}:"));
                     verdicts.lines().for_each(|(_, line)| reporter.line(&line));

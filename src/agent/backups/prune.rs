@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use backup::{Backup, Evaluated, RetentionVerdict, Store, Verified};
+use backup::{Backup, Evaluated, FileId, Store, Verified};
 use control::BackupRecord;
 use futures::future::join_all;
 use spec::BackupSpec;
@@ -64,16 +64,11 @@ fn copy_verification(store: &Store, record: &BackupRecord) -> io::Result<()> {
 }
 
 fn prune_store(store: &Store, rules: &BackupSpec, now_s: u64) -> io::Result<Evaluated> {
-    let evaluated = backup::evaluate(&store.list()?, &store.deltas()?, rules, now_s);
-    for (candidate, verdict) in &evaluated.backups {
-        if let RetentionVerdict::Delete(reason) = verdict {
-            tracing::info!("deleting backup {}: {reason}", candidate.id);
-            store.remove(candidate.id)?;
+    store.prune(rules, now_s, |deletion| {
+        if let FileId::Backup(_) = deletion.file {
+            tracing::info!("deleted {deletion} from {}", store.dir().display());
         }
-    }
-    evaluated.deltas.iter().try_for_each(|(delta, _)| store.remove_delta(*delta))?;
-    store.clear()?;
-    Ok(evaluated)
+    })
 }
 
 fn add(report: &mut PruneBackupsResponse, location: &str, pruned: Result<Evaluated, BackupError>) {

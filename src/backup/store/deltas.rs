@@ -292,7 +292,7 @@ impl Store {
         self.disk.rename(&path, &path.with_extension(WRONG))
     }
 
-    pub fn remove_delta(&self, id: DeltaId) -> io::Result<()> {
+    pub(crate) fn remove_delta(&self, id: DeltaId) -> io::Result<()> {
         self.remove_file(&id.to_string())
     }
 

@@ -136,7 +136,7 @@ impl Store {
     }
 
     /// Deletes a backup. The manifest goes first, so a crash cannot leave a backup without data.
-    pub fn remove(&self, id: BackupId) -> io::Result<()> {
+    pub(crate) fn remove(&self, id: BackupId) -> io::Result<()> {
         let endings = [MANIFEST, VERIFIED, PACKED, &format!("{PACKED}{ENCRYPTED}")];
         endings.iter().try_for_each(|ending| self.remove_file(&format!("{id}{ending}")))
     }

@@ -18,7 +18,7 @@ impl Store {
         self.read_file(&format!("{id}{INCLUDED}"))
     }
 
-    pub fn remove_included(&self, id: BackupId) -> io::Result<()> {
+    pub(crate) fn remove_included(&self, id: BackupId) -> io::Result<()> {
         self.remove_file(&format!("{id}{INCLUDED}"))
     }
 

@@ -375,6 +375,20 @@ fn where_deletion_is_denied_pruning_is_left_to_the_store_and_wrong_deltas_are_em
 }
 
 #[test]
+fn a_cached_listing_does_not_cost_the_last_verified_backup() {
+    let host = Host::new(12, 3);
+    let second = host.back_up(8);
+    host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
+    let mut uploader = Uploader { desired: None, ..host.uploader() };
+    host.upload(&mut uploader).unwrap();
+    host.remote().remove(second.id).unwrap();
+    (uploader.desired, uploader.has_changed) = (host.uploader().desired, true);
+    host.upload(&mut uploader).unwrap();
+    host.assert_restores(&host.first);
+    assert!(uploader.uploaded().warning.is_some());
+}
+
+#[test]
 fn an_archived_backup_is_skipped_with_a_warning_and_not_sent_again() {
     let host = Host::new(12, 3);
     host.upload(&mut host.uploader()).unwrap();

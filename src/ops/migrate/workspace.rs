@@ -9,7 +9,8 @@ use std::{
 };
 
 use backup::{
-    Base, Catalog, History, LiveKeys, PendingDelta, Position, Scratch, Store, UNKNOWN_TTL,
+    Base, Catalog, Deletion, FileId, History, LiveKeys, PendingDelta, Position, Reason, Scratch,
+    Store, UNKNOWN_TTL,
 };
 use base::{ClusterId, ErrorChain, v2::V2Keys};
 use disk::{Disk, DiskFile, DiskLock, Open};
@@ -206,7 +207,9 @@ impl Workspace {
     }
 
     fn remove_deltas(&self) -> io::Result<()> {
-        self.deltas.deltas()?.into_iter().try_for_each(|(id, _)| self.deltas.remove_delta(id))
+        let files = self.deltas.deltas()?.into_iter().map(|(id, _)| FileId::Delta(id));
+        let files = files.map(|file| Deletion { file, reason: Reason::Temporary });
+        self.deltas.delete(&Vec::from_iter(files), false, drop)
     }
 
     /// Removes the keys and values. The state file stays, so that a repeated command recognises the finished migration.

@@ -5,7 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::{Backup, BackupId, Keyring, Manifest, Store, Uploader, Verified};
+use backup::{
+    Backup, BackupId, Deletion, FileId, Keyring, Manifest, Reason, Store, Uploader, Verified,
+};
 use bucket::{Bucket, Credentials, StoreError};
 use disk::{Disk, DiskLock};
 use sha2::{Digest as _, Sha256};
@@ -228,12 +230,10 @@ impl<'a> Destination<'a> {
         let has_files = |it: &&Manifest| it.included().is_some_and(|it| it.is_complete);
         let kept = own.iter().filter_map(Backup::whole).filter(has_files).map(|it| it.id).max();
         expired.retain(|id| Some(*id) != kept);
-        for manifest in own.iter().filter_map(Backup::whole).filter(|it| expired.contains(&it.id)) {
-            retries.run(|| store.remove(manifest.id))?;
-            if manifest.included().is_some() {
-                retries.run(|| store.remove_included(manifest.id))?;
-            }
-        }
+        let reason = Reason::Expired("no --keep option keeps it");
+        let files = expired.iter().map(|id| Deletion { file: FileId::Backup(*id), reason });
+        let (files, mut done) = (Vec::from_iter(files), 0);
+        retries.run(|| store.delete(&files[done..], true, |_| done += 1))?;
         retries.run(|| store.clear())?;
         Ok(expired)
     }

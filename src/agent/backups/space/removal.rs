@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use backup::{
-    DeltaId, FileId, ListedLocation, Revisions,
+    Deletion, DeltaId, FileId, ListedLocation, Reason, Revisions,
     budget::{Cost, Item, Part, Point},
     expiring,
 };
@@ -42,11 +42,11 @@ pub(super) async fn remove(
                 names(&[(point, part)]),
                 store.dir().display()
             );
-            let (from, owned) = (store.clone(), point.clone());
-            let work = move || match part {
-                Part::Backup => from.remove(owned.id),
-                Part::Deltas => owned.deltas.iter().rev().try_for_each(|id| from.remove_delta(*id)),
-            };
+            let is_copy = point.cost(part) == Cost::Copy;
+            let reason = if is_copy { Reason::HeldOffHost } else { Reason::Space };
+            let files = point.files(part).into_iter().map(|file| Deletion { file, reason });
+            let (from, files, verifies) = (store.clone(), Vec::from_iter(files), dirs.spec.verify);
+            let work = move || from.delete(&files, verifies, drop);
             result = dirs.work(store.dir(), work).await;
             if result.is_err() {
                 break;
