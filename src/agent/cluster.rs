@@ -307,6 +307,8 @@ pub(crate) struct Backups {
     pub(crate) repair_now: Notify,
     /// Why files could not be checked or refilled.
     pub(crate) repair_warnings: Mutex<Vec<String>>,
+    /// The revisions that this agent has found to be lost.
+    pub(crate) lost_history: Mutex<Vec<host::problem::Problem>>,
     /// Why the key file could not be used when it was last read.
     pub(crate) key_error: Mutex<Option<String>>,
     /// Object store settings from the agent's environment.

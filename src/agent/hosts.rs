@@ -108,6 +108,10 @@ pub(crate) async fn observe_here(
         ));
     }
     cluster.backups.space.lock().exchange(&mut facts);
+    for problem in cluster.backups.lost_history.lock().iter().filter(|_| spec.backup.is_some()) {
+        facts.warnings.push(problem.to_string());
+        facts.problems.push(problem.clone());
+    }
     for (name, task) in cluster.tasks.all() {
         facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));
         facts.warnings.extend(task.warning());

@@ -66,6 +66,7 @@ pub use accounts::{
 pub use api::service::LOG_VERSION;
 pub use backups::{
     catalog::{AgentFiles, for_summary, has_unreadable},
+    damage::suspects,
     notes::{earlier_backups, v2_warning},
     staged_number,
     v2_keys::read_v2_keys,

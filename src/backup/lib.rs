@@ -82,7 +82,7 @@ pub use kit::{
 pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl, set_unknown_ttls};
 pub use live_keys::{KeyDigest, LiveKeys};
 pub use log_tail::{Chain, LogTail};
-pub use loss::Revisions;
+pub use loss::{Loss, Revisions, some_of};
 pub use manifest::{Content, KeysHash, Manifest, UnmanagedCluster, Verified};
 pub use meter::Meter;
 pub use packed_delta::PackedDelta;

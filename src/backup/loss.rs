@@ -1,13 +1,37 @@
 //! Finds the revisions that can no longer be restored after files have gone. Pure.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
+use spec::BackupSpec;
 
 use crate::{
     catalog::Catalog,
+    chain::missing,
     inventory::{FileId, Inventory, ListedLocation},
+    retention::expiring,
 };
+
+/// A message names this many files or ranges.
+const NAMED_MAX: usize = 4;
+
+/// Revisions that a location no longer restores.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    pub revisions: Vec<Revisions>,
+    /// Names the missing and damaged files.
+    pub cause: String,
+}
+
+/// Joins the first items, and counts the others.
+#[must_use]
+pub fn some_of(items: &[impl ToString]) -> String {
+    let named = Vec::from_iter(items.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
+    match items.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
 
 /// Consecutive revisions of one epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +84,14 @@ impl fmt::Display for Revisions {
 }
 
 impl Inventory {
+    /// The files that are not known to be damaged.
+    #[must_use]
+    pub fn usable_files(&self) -> BTreeSet<FileId> {
+        let backups = self.backups.iter().filter(|it| it.whole().is_some());
+        let deltas = self.deltas.iter().filter(|it| it.1 > 0).map(|it| FileId::Delta(it.0));
+        backups.map(|it| FileId::Backup(it.id)).chain(deltas).collect()
+    }
+
     /// This listing without the files for which `is_gone` holds.
     #[must_use]
     pub fn without(&self, is_gone: impl Fn(FileId) -> bool) -> Self {
@@ -71,9 +103,121 @@ impl Inventory {
 }
 
 impl ListedLocation {
+    /// What an earlier listing restored and this one does not, although all these rules would keep it.
+    #[must_use]
+    pub fn lost_since(
+        &self,
+        earlier: &Inventory,
+        rules: &[BackupSpec],
+        now_s: u64,
+    ) -> Option<Loss> {
+        let current = &self.inventory;
+        let gone = &earlier.usable_files() - &current.usable_files();
+        if gone.is_empty() {
+            return None;
+        }
+        let (mut all, lacking) =
+            (current.without(|it| gone.contains(&it)), earlier.without(|it| !gone.contains(&it)));
+        all.backups.extend(lacking.backups);
+        all.deltas.extend(lacking.deltas);
+        all.deltas.sort_unstable();
+        // A backup may have been pruned before the deltas arrived for which it would have been kept.
+        let before_deltas = Inventory { deltas: earlier.deltas.clone(), ..all.clone() };
+        let expired = rules.iter().flat_map(|it| [(&all, it), (&before_deltas, it)]);
+        let expired = BTreeSet::from_iter(expired.flat_map(|it| expiring(it.0, it.1, now_s)));
+        let owed = self.restorable_with(earlier.without(|it| expired.contains(&it)));
+        let revisions = Revisions::without(&owed, &self.restorable_with(current.clone()));
+        if revisions.is_empty() {
+            return None;
+        }
+        let causes = Vec::from_iter(gone.difference(&expired).filter_map(|it| self.fate(*it)));
+        Some(Loss { revisions, cause: some_of(&causes) })
+    }
+
+    /// Describes a file that is no longer usable; `None` for a delta that was merged into another.
+    fn fate(&self, file: FileId) -> Option<String> {
+        let Inventory { backups, deltas, quarantined, .. } = &self.inventory;
+        let is_damaged = match file {
+            FileId::Backup(id) => backups.iter().any(|it| it.id == id),
+            FileId::Delta(id) => {
+                let near = deltas.iter().filter(|it| it.1 > 0 && it.0.overlaps(&id));
+                missing(&[id], &Vec::from_iter(near.map(|it| it.0))).first()?;
+                quarantined.contains(&id) || deltas.iter().any(|it| it.0 == id)
+            }
+        };
+        Some(format!("{file} {}", if is_damaged { "is damaged" } else { "is missing" }))
+    }
+
     /// The revisions that this location alone can restore with these files.
     #[must_use]
     pub fn restorable_with(&self, inventory: Inventory) -> Vec<Revisions> {
         Revisions::restorable(&Catalog::new(vec![Self { store: self.store.clone(), inventory }]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::{Disk as _, sim::SimDisk};
+
+    use super::*;
+    use crate::{Store, Verified, fixture};
+
+    /// Verified backups of revisions 2 and 8, and a delta for each revision from 3 to 13.
+    fn listed() -> (Store, Inventory) {
+        let (disk, history) = (SimDisk::new(), fixture::history(&vec![vec![(1, 0, false)]; 12]));
+        let (store, first) = fixture::recorded(&disk, &history, 2, 1);
+        disk.remove_file("/scratch/base".as_ref()).unwrap();
+        for id in [first.id, fixture::backup(&disk, &store, &history, 8).id] {
+            store.note_verified(id, &Verified::new(1)).unwrap();
+        }
+        (store.clone(), ListedLocation::list(store).unwrap().inventory)
+    }
+
+    fn rules(settings: &str) -> BackupSpec {
+        let text = format!(
+            "[cluster]\nname = 'c'\n[backup]\nto = '/b'\n{settings}\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n"
+        );
+        spec::parse("/c.toml".as_ref(), &text).unwrap().spec.backup.unwrap()
+    }
+
+    fn loss(store: &Store, earlier: &Inventory, rules: &[BackupSpec], now_s: u64) -> Option<Loss> {
+        ListedLocation::list(store.clone()).unwrap().lost_since(earlier, rules, now_s)
+    }
+
+    const fn range(first: i64, last: i64) -> Revisions {
+        Revisions { epoch: 1, first, last }
+    }
+
+    #[test]
+    fn a_loss_has_the_revisions_that_depend_on_a_missing_or_damaged_file() {
+        let (store, earlier) = listed();
+        let (base, delta) = (earlier.backups[1].id, earlier.deltas[2].0);
+        let lost = || loss(&store, &earlier, &[rules("")], 100);
+        assert_eq!(lost(), None);
+        store.quarantine_delta(delta).unwrap();
+        let cause = format!("delta {delta} is damaged");
+        assert_eq!(lost(), Some(Loss { revisions: vec![range(5, 7)], cause: cause.clone() }));
+        store.remove(base).unwrap();
+        let cause = format!("backup {base} is missing, {cause}");
+        assert_eq!(lost(), Some(Loss { revisions: vec![range(2, 7)], cause }));
+    }
+
+    #[test]
+    fn neither_pruning_nor_a_backup_that_deltas_replace_is_a_loss() {
+        let (store, earlier) = listed();
+        store.remove(earlier.backups[0].id).unwrap();
+        assert_eq!(loss(&store, &earlier, &[rules("")], 100), None);
+
+        let ((store, earlier), short, now_s) = (listed(), rules("keep-last = 1"), 1_000_000);
+        store.prune(&short, now_s, drop).unwrap();
+        assert!(loss(&store, &earlier, &[rules("")], 100).is_some());
+        assert_eq!(loss(&store, &earlier, &[short, rules("")], now_s), None);
+    }
+
+    #[test]
+    fn revisions_are_subtracted_within_their_epoch() {
+        let others =
+            [range(1, 2), range(5, 5), Revisions { epoch: 2, ..range(0, 99) }, range(30, 40)];
+        assert_eq!(Revisions::without(&[range(2, 9)], &others), [range(3, 4), range(6, 9)]);
     }
 }

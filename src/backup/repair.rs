@@ -113,31 +113,6 @@ impl ListedLocation {
         gaps.retain(|gap| gap.after < gap.end.revision);
         gaps
     }
-
-    /// The deltas of an earlier listing whose revisions are gone although the retention rules would keep them.
-    #[must_use]
-    pub fn lost_since(
-        &self,
-        earlier: &[(DeltaId, u64)],
-        rules: &BackupSpec,
-        now_s: u64,
-    ) -> Vec<DeltaId> {
-        let current = &self.inventory.deltas;
-        if current.starts_with(earlier) {
-            return Vec::new();
-        }
-        let gone: Vec<_> =
-            earlier.iter().filter(|it| current.binary_search(it).is_err()).copied().collect();
-        let gaps = self
-            .gaps(gone.iter().map(|(id, _)| id.end).chain(current.last().map(|it| it.0.end)).max());
-        let mut all = [&current[..], &gone].concat();
-        all.sort_unstable();
-        let pruned = evaluate(&self.inventory.backups, &all, rules, now_s).deltas;
-        let is_lost = |id: &DeltaId| {
-            gaps.iter().any(|gap| gap.overlaps(id)) && pruned.iter().all(|(it, _)| it != id)
-        };
-        gone.into_iter().map(|(id, _)| id).filter(is_lost).collect()
-    }
 }
 
 impl Refill<'_> {

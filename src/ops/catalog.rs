@@ -2,6 +2,7 @@
 //! (`read_keys`), measures them (`usage`) and compares two states (`net_change`, `deletions`).
 //! `history`, `jobs`, `loss` and `included` are for the backups of unmanaged clusters.
 
+pub mod damage;
 pub mod deletions;
 pub mod discover;
 pub(crate) mod history;

@@ -41,6 +41,7 @@ use self::{
 };
 use crate::{
     catalog::{
+        damage::report_damage,
         discover::{self, BackupSource, ClusterBackups, Listing},
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
@@ -293,7 +294,11 @@ impl<'a> Job<'a> {
         };
         // A restore that is refused anyway is announced without reading its files.
         let (source, file) = if found.is_ok() {
-            self.read_nearby(source, is_remote.then_some(&mut *agent), reporter).await?
+            let read = self.read_nearby(source, is_remote.then_some(&mut *agent), reporter).await;
+            if !is_new {
+                report_damage(&backups.catalog, agent, reporter).await;
+            }
+            read?
         } else {
             (source, None)
         };

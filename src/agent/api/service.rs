@@ -406,7 +406,10 @@ impl Agent for Service {
         &self,
         request: Request<CheckBackupsRequest>,
     ) -> Result<Response<CheckBackupsResponse>, Status> {
-        backups::check_files(&self.router.cluster, request.get_ref()).await.map(Response::new)
+        let asks_others = Origin::of(&request) == Origin::Operator;
+        backups::check_files(&self.router.cluster, request.get_ref(), asks_others)
+            .await
+            .map(Response::new)
     }
 
     async fn prune_backups(

@@ -14,12 +14,8 @@ use tokio::time::Instant;
 use wire::agentpb::StoreListing;
 
 use super::{
-    catalog,
-    deltas::saved::SUSPECT,
-    dirs::BackupDirs,
-    error::BackupError,
-    metered, remote,
-    repair::{announce, with_refill},
+    catalog, damage::announce, deltas::saved::SUSPECT, dirs::BackupDirs, error::BackupError,
+    metered, remote, repair::with_refill,
 };
 use crate::{
     admission::Operation,

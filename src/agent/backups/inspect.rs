@@ -12,11 +12,12 @@ use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing};
 
 use super::{
     catalog::{self, Gathered},
+    damage::{examine, record_damage, scrub},
     delegate::{Job, delegate},
     dirs::BackupDirs,
     error::{BackupError, Failure},
     metered, remote,
-    repair::{refill, scrub},
+    repair::refill,
     verify::{Copies, verify},
 };
 use crate::{
@@ -91,8 +92,12 @@ async fn run(
     let Gathered { catalog, .. } = catalog::gather(cluster, StoreListing::Fresh).await;
     let (text, meter) =
         (format!("following the deltas after backup {id}"), catalog.meter().clone());
-    let followed = remote::blocking(move || follow_deltas(&catalog, id));
-    progress.note(metered::step(progress, text, &meter, followed).await?).await;
+    let catalog = Arc::new(catalog);
+    let read = catalog.clone();
+    let followed = remote::blocking(move || follow_deltas(&read, id));
+    let followed = metered::step(progress, text, &meter, followed).await;
+    errors.extend(record_damage(cluster, &catalog).await);
+    progress.note(followed?).await;
     if errors.is_empty() {
         return Ok(verdict);
     }
@@ -145,7 +150,7 @@ async fn check_everywhere(dirs: &BackupDirs, id: BackupId) -> Vec<CheckBackupsRe
     let others = catalog::other_hosts(cluster).into_iter().map(|host| async move {
         let checked = async {
             let mut agent = catalog::agent_of(cluster, &host)?;
-            let request = forwarded(CheckBackupsRequest { id: id.to_string() });
+            let request = forwarded(CheckBackupsRequest { id: id.to_string(), suspects: None });
             let answer = timeout(CHECK_MAX, agent.check_backups(request)).await;
             answer.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))?
         };
@@ -167,7 +172,13 @@ async fn check_everywhere(dirs: &BackupDirs, id: BackupId) -> Vec<CheckBackupsRe
 pub(crate) async fn check_files(
     cluster: &Arc<AgentContext>,
     request: &CheckBackupsRequest,
+    asks_others: bool,
 ) -> Result<CheckBackupsResponse, Status> {
+    if let Some(suspects) = request.suspects.clone() {
+        let errors =
+            Box::pin(examine(&BackupDirs::of(cluster).await?, suspects, asks_others)).await;
+        return Ok(CheckBackupsResponse { notes: Vec::new(), errors });
+    }
     let id = request
         .id
         .parse::<BackupId>()

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -11,15 +10,15 @@ use std::{
 use backup::{
     BackupId, Catalog, DeltaId, FileId, ListedLocation, PolledDirectory, Refill, Refilled, Store,
 };
-use control::Entry;
 use host::problem::ProblemCode;
 use tokio::time::Instant;
 
 use super::{
     catalog,
-    deltas::saved::TRIMMED,
+    damage::{announce, record_damage, scrub, total_bytes},
     dirs::{BYTES_A_SECOND, BackupDirs},
     error::BackupError,
+    losses::Losses,
     scrub::{Scrub, stamps},
     space::refill_floor,
     verify::verify_and_log,
@@ -37,10 +36,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const COMPARE_MIN: Duration = Duration::from_secs(5);
 const COMPARE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// Lost deltas are a warning during this period after the loss. The delay gives a refill time to
-/// run.
-const LOSS_SHOWN: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(60 * 60);
-
 /// The state of one directory.
 #[derive(Debug, Default)]
 struct Directory {
@@ -56,15 +51,14 @@ struct Directory {
     unreadable: BTreeMap<FileId, String>,
     /// Why the last refill was incomplete.
     refill_errors: Vec<String>,
-    /// The deltas at the last listing.
-    deltas: Vec<(DeltaId, u64)>,
-    /// Deltas that have disappeared and not been refilled, and when that was noticed.
-    lost: Vec<(DeltaId, Instant)>,
 }
 
 /// Checks and repairs the directories while backups are enabled.
 #[derive(Debug, Default)]
-pub(crate) struct Repair(BTreeMap<PathBuf, Directory>);
+pub(crate) struct Repair {
+    directories: BTreeMap<PathBuf, Directory>,
+    losses: Losses,
+}
 
 impl Periodic for Repair {
     const NAME: &'static str = "backup repair";
@@ -79,17 +73,14 @@ impl Periodic for Repair {
         let mut warnings = Vec::new();
         if let Some(dirs) = &dirs {
             for store in &dirs.stores {
-                let directory = self.0.entry(store.dir().to_owned()).or_default();
-                let failure = directory.round(dirs, store).await.err().map(|it| it.to_string());
-                let (unreadable, loss) =
-                    (directory.unreadable.values().take(1), directory.loss_warning());
-                let all = failure
-                    .iter()
-                    .chain(unreadable)
-                    .chain(directory.refill_errors.first())
-                    .chain(&loss);
+                let directory = self.directories.entry(store.dir().to_owned()).or_default();
+                let failure = directory.round(dirs, store, &mut self.losses).await.err();
+                let failure = failure.map(|it| it.to_string());
+                let unreadable = directory.unreadable.values().take(1);
+                let all = failure.iter().chain(unreadable).chain(directory.refill_errors.first());
                 warnings.extend(all.map(|why| format!("{}: {why}", store.dir().display())));
             }
+            self.losses.report(dirs).await;
         }
         let is_failing = !warnings.is_empty();
         *cluster.backups.repair_warnings.lock() = warnings;
@@ -106,31 +97,12 @@ impl Periodic for Repair {
 }
 
 impl Directory {
-    fn track_losses(&mut self, dirs: &BackupDirs, source: &ListedLocation) {
-        let earlier = std::mem::replace(&mut self.deltas, source.inventory.deltas.clone());
-        let lost = source.lost_since(&earlier, &dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
-        self.lost.extend(lost.into_iter().map(|id| (id, Instant::now())));
-        if !self.lost.is_empty() {
-            let through = trimmed(dirs, &source.store);
-            self.lost.retain(|(id, _)| !id.ends_by(through));
-            let catalog = Catalog::new(vec![source.clone()]);
-            self.lost.retain(|(id, noticed)| {
-                let reached = catalog.restorable_from(BackupId { revision: id.after, ..id.end });
-                reached.revision < id.end.revision && noticed.elapsed() < LOSS_SHOWN.end
-            });
-        }
-    }
-
-    fn loss_warning(&self) -> Option<String> {
-        let lost = self.lost.iter().filter(|(_, noticed)| LOSS_SHOWN.contains(&noticed.elapsed()));
-        let first = lost.clone().map(|(id, _)| id.after + 1).min()?;
-        let last = lost.map(|(id, _)| id.end.revision).max()?;
-        Some(format!(
-            "deltas between revisions {first} and {last} were deleted or damaged, and could not be refilled. `etcd-manager backup list` shows which states can still be restored"
-        ))
-    }
-
-    async fn round(&mut self, dirs: &BackupDirs, store: &Store) -> Result<(), BackupError> {
+    async fn round(
+        &mut self,
+        dirs: &BackupDirs,
+        store: &Store,
+        losses: &mut Losses,
+    ) -> Result<(), BackupError> {
         let recorded = recorded(dirs);
         let (listed, cluster) = (store.clone(), dirs.cluster.clone());
         let mut polled = std::mem::take(&mut self.polled);
@@ -143,7 +115,7 @@ impl Directory {
         let (stamps, source, polled) =
             listing.await.map_err(|error| error.context("cannot check the backup files"))?;
         self.polled = polled;
-        self.track_losses(dirs, &source);
+        losses.observe(dirs, &source).await;
         self.unreadable.retain(|file, _| stamps.contains_key(file));
         let mut due = self.scrub.due(&stamps, Instant::now());
         due.extend(self.unreadable.keys().take(1));
@@ -172,53 +144,6 @@ fn recorded(dirs: &BackupDirs) -> Option<BackupId> {
     dirs.cluster.backups.deltas.lock().recorded()
 }
 
-fn trimmed(dirs: &BackupDirs, store: &Store) -> Option<BackupId> {
-    TRIMMED.load(&dirs.cluster)?.remove(store.dir())
-}
-
-/// The result of reading some files.
-#[derive(Debug, Default)]
-pub(super) struct ScrubReport {
-    /// One sentence for each damaged file. Those files are out of use now.
-    pub(super) damage: Vec<String>,
-    pub(super) unreadable: BTreeMap<FileId, String>,
-}
-
-/// Reads files, takes the damaged ones out of use, and adds those to the events.
-pub(super) async fn scrub(
-    dirs: &BackupDirs,
-    source: &ListedLocation,
-    files: Vec<FileId>,
-) -> Result<ScrubReport, BackupError> {
-    if files.is_empty() {
-        return Ok(ScrubReport::default());
-    }
-    let (read, now_ms) = (source.clone(), dirs.cluster.now_ms());
-    let report = dirs.work_on(source.store.dir(), total_bytes(source), move || {
-        let mut report = ScrubReport::default();
-        for file in files {
-            match read.scrub(file, now_ms) {
-                Ok(damage) => report.damage.extend(damage),
-                // A missing key has its own warning.
-                Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => {}
-                Err(error) => {
-                    report.unreadable.insert(file, format!("cannot read {file}: {error}"));
-                }
-            }
-        }
-        Ok(report)
-    });
-    let mut report = report.await?;
-    let location = dirs.location(&source.store);
-    report.damage.iter_mut().for_each(|damage| *damage = format!("{location}: {damage}"));
-    if let [first, more @ ..] = &*report.damage {
-        let more =
-            if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
-        announce(&dirs.cluster, format!("{first}{more}")).await;
-    }
-    Ok(report)
-}
-
 /// Copies missing files into a directory from other sources. Returns the errors, and a summary of
 /// the lost files that were restored. Backups that are not in `had` are new, and are left out of
 /// the summary.
@@ -229,7 +154,8 @@ pub(super) async fn refill(
 ) -> Result<(Vec<String>, Option<String>), BackupError> {
     let cluster = &dirs.cluster;
     let catalog = Arc::new(catalog::gather_for_copies(cluster, dirs.spec.copy_rate).await);
-    let Refilled { backups, revisions, errors } = copy_missing(dirs, store, &catalog).await?;
+    let Refilled { backups, revisions, mut errors } = copy_missing(dirs, store, &catalog).await?;
+    errors.extend(record_damage(cluster, &catalog).await);
     if !backups.is_empty() {
         dirs.remember(store).await;
     }
@@ -336,20 +262,5 @@ async fn verify_replaced(dirs: &BackupDirs, copied: &[BackupId]) {
     let failed = record.failure.and_then(|failure| failure.id?.parse().ok());
     if let Some(id) = failed.filter(|id| copied.contains(id)) {
         verify_and_log(&dirs.cluster, id).await;
-    }
-}
-
-fn total_bytes(source: &ListedLocation) -> u64 {
-    let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
-    let deltas = source.inventory.deltas.iter().map(|(_, bytes)| *bytes);
-    backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()
-}
-
-/// Logs the text, and adds it to the events if the agents have a quorum.
-pub(super) async fn announce(cluster: &AgentContext, text: String) {
-    tracing::warn!("{text}");
-    let entry = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };
-    if let Err(error) = cluster.control.commit(entry).await {
-        tracing::warn!("cannot record that event: {}", base::ErrorChain(&error));
     }
 }

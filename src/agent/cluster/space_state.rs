@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::budget::Budget;
+use backup::{FileId, ListedLocation, budget::Budget};
 use host::{HostFacts, problem::Problem};
 
 #[derive(Debug, Default)]
@@ -23,12 +23,27 @@ pub(crate) struct SpaceState {
     pub(crate) outgrown: Option<String>,
     /// Set when there is more room, so that failed work is retried at once.
     pub(crate) has_improved: bool,
+    /// By directory, the files that the budget deletes, until a listing has missed them.
+    pub(crate) deleted: BTreeMap<PathBuf, BTreeSet<FileId>>,
 }
 
 impl SpaceState {
     /// Until the first measurement, the budget has only the fixed reserve.
     pub(crate) fn budget(&self, dir: &Path) -> Budget {
         self.budgets.get(dir).copied().unwrap_or_default()
+    }
+
+    /// Takes the files that the budget has deleted and this listing lacks.
+    pub(crate) fn take_deleted(&mut self, listing: &ListedLocation) -> BTreeSet<FileId> {
+        let Some(deleted) = self.deleted.remove(listing.store.dir()) else {
+            return BTreeSet::new();
+        };
+        let listed = listing.inventory.usable_files();
+        let (pending, gone): (BTreeSet<_>, _) =
+            deleted.into_iter().partition(|it| listed.contains(it));
+        self.deleted
+            .extend((!pending.is_empty()).then(|| (listing.store.dir().to_owned(), pending)));
+        gone
     }
 
     /// Adds the problems to the host's facts, and takes the members' sizes from them.

@@ -22,6 +22,7 @@ use crate::{
     backups::{
         self,
         catalog::{Detail, gather, gather_from},
+        damage::record_damage,
         watched_disk,
     },
     cluster::AgentContext,
@@ -107,7 +108,7 @@ pub(crate) async fn build(
 }
 
 async fn write(
-    cluster: &AgentContext,
+    cluster: &Arc<AgentContext>,
     recipe: SnapshotRecipe,
     locations: &[String],
     file: &Path,
@@ -140,6 +141,7 @@ async fn write(
     });
     loop {
         if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
+            record_damage(cluster, &catalog).await;
             return result?;
         }
         // With deltas, the backup is unpacked into a second file first.

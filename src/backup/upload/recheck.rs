@@ -9,7 +9,7 @@ use crate::{
     chain::missing,
     delta::DeltaId,
     inventory::{Inventory, ListedLocation},
-    store::deltas_in,
+    store::{Backup, deltas_in, ids},
 };
 
 /// In a store with more deltas, only those after the latest backup are listed.
@@ -38,12 +38,12 @@ impl Inventory {
 }
 
 impl ListedLocation {
-    /// Lists the store again. Returns the known deltas whose revisions it no longer has, in order.
-    pub fn lost_deltas(&self) -> io::Result<Vec<DeltaId>> {
+    /// Lists the store again. Returns the known deltas whose revisions it no longer has, in order,
+    /// and whether it has lost a backup.
+    pub fn lost_files(&self) -> io::Result<(Vec<DeltaId>, bool)> {
         let mut known: Vec<DeltaId> = self.inventory.deltas.iter().map(|it| it.0).collect();
-        let mut files = BTreeMap::new();
+        let (mut files, mut lacks_backup) = (BTreeMap::new(), false);
         match self.store.bucket() {
-            _ if known.is_empty() => {}
             Some(bucket) if known.len() > FULL_LISTING_MAX => {
                 known.retain(|it| self.inventory.needs(it));
                 let hour = |id: &DeltaId| id.to_string().chars().take(HOUR_LETTERS).collect();
@@ -52,7 +52,10 @@ impl ListedLocation {
                     files.extend(found.map(|(rest, bytes)| (format!("{hour}{rest}"), bytes)));
                 }
             }
-            _ => files = self.store.files()?,
+            _ => {
+                files = self.store.files()?;
+                lacks_backup = self.lacks_backup(&files)?;
+            }
         }
         files.retain(|_, bytes| *bytes > 0);
         let listed: Vec<DeltaId> = deltas_in(&files).into_keys().collect();
@@ -63,6 +66,18 @@ impl ListedLocation {
         {
             lost.pop();
         }
-        Ok(lost)
+        Ok((lost, lacks_backup))
+    }
+
+    fn lacks_backup(&self, files: &BTreeMap<String, u64>) -> io::Result<bool> {
+        let listed = ids(files);
+        for known in self.inventory.backups.iter().filter_map(Backup::whole) {
+            let is_listed = listed.contains(&known.id)
+                && files.get(&known.file_name()) == Some(&known.stored.bytes);
+            if !is_listed && self.store.find(known.id)?.is_none_or(|it| it.whole().is_none()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

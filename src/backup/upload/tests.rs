@@ -514,12 +514,17 @@ fn a_deleted_delta_is_found_in_a_store_of_any_size_but_a_stale_listing_is_no_los
         inventory.deltas.splice(..0, vec![(earlier, 1); old]);
         let cached = ListedLocation { store: host.remote(), inventory };
         host.state().stale = Some(BTreeMap::new());
-        assert_eq!((cached.lost_deltas().unwrap(), cached.inventory.gap_after()), (vec![], None));
+        assert_eq!(
+            (cached.lost_files().unwrap(), cached.inventory.gap_after()),
+            ((vec![], false), None)
+        );
 
         host.state().stale = None;
         host.remote().remove_delta(middle).unwrap();
-        assert_eq!(cached.lost_deltas().unwrap(), [middle]);
+        assert_eq!(cached.lost_files().unwrap(), (vec![middle], false));
         let listed = ListedLocation::list(host.remote()).unwrap();
         assert_eq!(listed.inventory.gap_after(), Some(middle.after));
+        host.remote().remove(host.first.id).unwrap();
+        assert_eq!(cached.lost_files().unwrap().1, old == 0);
     }
 }

@@ -117,6 +117,7 @@ codes! {
     BackupOverdue = "backup-overdue", Warning, Backups;
     BackupUnverified = "backup-unverified", Warning, Backups;
     BackupDamaged = "backup-damaged", Warning, Backups;
+    HistoryLost = "history-lost", Warning, Backups;
     BackupTaskFailing = "backup-task-failing", Warning, Backups;
     WritesNotRecorded = "writes-not-recorded", Warning, Backups;
     BackupSpaceLow = "backup-space-low", Warning, Backups;

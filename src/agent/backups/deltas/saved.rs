@@ -27,6 +27,12 @@ const VERSION: u32 = 1;
 /// A file's name and the type of its value.
 pub(crate) struct Saved<T>(&'static str, PhantomData<T>);
 
+impl<T> Saved<T> {
+    pub(crate) const fn named(file: &'static str) -> Self {
+        Self(file, PhantomData)
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Content<T> {
     version: u32,

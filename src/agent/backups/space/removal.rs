@@ -35,8 +35,9 @@ pub(super) async fn remove(
                 let known = trimmed.entry(store.dir().to_owned()).or_insert(last.end);
                 *known = last.end.max(*known);
             }
-            // Save this first, or the deltas would be reported as lost.
-            TRIMMED.store(&dirs.cluster, Some(trimmed.clone())).await;
+            // Note this first, or the files would be reported as lost.
+            let (space, dir) = (&dirs.cluster.backups.space, store.dir().to_owned());
+            space.lock().deleted.entry(dir).or_default().extend(point.files(part));
             tracing::info!(
                 "deleting {} from {} for disk space",
                 names(&[(point, part)]),
@@ -52,7 +53,6 @@ pub(super) async fn remove(
                 break;
             }
             removed.push((point, part));
-            // The disk may have been too full the first time.
             TRIMMED.store(&dirs.cluster, Some(trimmed)).await;
         }
         if !removed.is_empty() {

@@ -35,7 +35,7 @@ pub(super) async fn monitor(cluster: &AgentContext, url: &StoreUrl) {
 }
 
 /// Compares a store with this agent's cached listing, if it has one. A lost file makes the uploader
-/// list the store again, and refill it.
+/// list the store again, and refill it. Older history that stays lost is reported from that listing.
 pub(in crate::backups) async fn find_loss(
     cluster: &AgentContext,
     url: &StoreUrl,
@@ -49,9 +49,12 @@ pub(in crate::backups) async fn find_loss(
         {
             return Ok((true, Some(Loss::Backup)));
         }
-        let lost = listing.lost_deltas()?;
+        let (lost, lacks_backup) = listing.lost_files()?;
         let after = lost.iter().find(|it| known.needs(it)).map(|it| it.after);
-        Ok((!lost.is_empty(), after.or_else(|| known.gap_after()).map(Loss::Deltas)))
+        Ok((
+            lacks_backup || !lost.is_empty(),
+            after.or_else(|| known.gap_after()).map(Loss::Deltas),
+        ))
     })
     .await?;
     *cluster.backups.store_checks.lock() += u64::from(has_changed);

@@ -6,7 +6,9 @@ use backup::{Backup, BackupId, Catalog, FileId, ListedLocation, StateRange};
 use base::{VerificationLevel, shown_bytes};
 use clap::Args;
 use ops::{
+    audit::find_agent,
     catalog::{
+        damage::report_damage,
         discover::{catalog_of, listed},
         restore_point::{fault_lines, missing_key},
     },
@@ -79,6 +81,14 @@ pub(super) async fn list(
     if list.read_data {
         ui.quiet_step("Reading all files")
             .metered(&environment.meter, |_| catalogs.iter().for_each(Catalog::check_all));
+        let source = &list.backup_source;
+        // The backups in `--from` may be of any cluster.
+        if let Some(own) = catalogs.first().filter(|it| !it.faults().is_empty())
+            && source.from.is_none()
+            && let Some(mut agent) = find_agent(&source.spec_file, &source.agent_options).await
+        {
+            report_damage(own, &mut agent, ui).await;
+        }
         catalogs.iter().find_map(missing_key).map_or(Ok(()), Err)?;
     }
     if list.output == Output::Json {

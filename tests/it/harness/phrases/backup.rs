@@ -135,3 +135,4 @@ pub(crate) const STOPPED_COPYING: &str = "stopped copying backup";
 pub(crate) const UPLOAD_WAITS: &str = "the upload waits for host";
 pub(crate) const NO_LATER_WRITES: &str = "No writes are recorded after revision";
 pub(crate) const BINARY_NOT_STORED: &str = " cannot be stored";
+pub(crate) const LOST: &str = "can no longer be restored";

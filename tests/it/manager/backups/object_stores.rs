@@ -53,15 +53,75 @@ pub(super) fn status_has(managed: &Managed, pointer: &str, words: &str) -> Resul
 
 /// Deletes all deltas, as another user of the bucket might.
 pub(super) fn delete_deltas(s3: &S3, url: &str) -> Result<()> {
-    let (url, file) = (url.parse().map_err(anyhow::Error::msg)?, s3.credentials());
-    let keys = Credentials::load(&url, &RealDisk, Some(file.as_ref()), &Variables::default())?;
-    let root = Bucket::open(&url, &keys)?;
-    for dir in root.list()?.dirs.iter().map(|name| root.join(name)) {
-        for name in dir.list()?.objects.keys().filter(|it| it.contains(".delta.")) {
-            dir.objects().delete(&dir.key(name))?;
-        }
+    for (dir, key) in objects(s3, url, ".delta.")? {
+        dir.objects().delete(&key)?;
     }
     Ok(())
+}
+
+/// The keys of the objects whose names contain `part`.
+fn objects(s3: &S3, url: &str, part: &str) -> Result<Vec<(Bucket, String)>> {
+    let (url, file) = (url.parse().map_err(anyhow::Error::msg)?, s3.credentials());
+    let keys = Credentials::load(&url, &RealDisk, Some(file.as_ref()), &Variables::default())?;
+    let (root, mut found) = (Bucket::open(&url, &keys)?, Vec::new());
+    for dir in root.list()?.dirs.iter().map(|name| root.join(name)) {
+        for name in dir.list()?.objects.keys().filter(|it| it.contains(part)) {
+            found.push((dir.clone(), dir.key(name)));
+        }
+    }
+    Ok(found)
+}
+
+#[test]
+fn the_loss_or_damage_of_the_only_copy_is_reported_with_its_revisions() -> Result<()> {
+    let (s3, managed, url) = (S3::start("127.0.0.1")?, Managed::new(1, "")?, "s3://one");
+    // The limit leaves the host only the latest backup.
+    let spec =
+        |rest: &str| managed.write_spec(&format!("{}{rest}", table(&s3, "['b', 's3://one']")));
+    spec("")?;
+    managed.ended(&["apply"], 0)?;
+    for key in 0..5 {
+        put(&managed, key..key + 1)?;
+        reaches(&managed, url, i64::from(key) + 2)?;
+    }
+    managed.ended(&["backup", "create"], 0)?;
+    spec("keep-last = 1\nmax-local-bytes = 1\n")?;
+    managed.ended(&["apply"], 0)?;
+    managed.ended(&["backup", "prune"], 0)?;
+    let only = |part| objects(&s3, url, part)?.pop().context("the delta is in the bucket");
+    let is_reported = |revisions: &str, cause: &str| {
+        let revisions = format!("{revisions} of epoch");
+        status_has(&managed, "/warnings", &revisions)?;
+        let events = managed.ended(&["events"], 0)?;
+        let mut losses = events.lines().filter(|it| it.contains(phrases::backup::LOST));
+        let event = losses.find(|it| it.contains(&revisions));
+        ensure!(event.is_some_and(|it| it.contains(cause)), "{events}");
+        anyhow::Ok(())
+    };
+
+    let (dir, key) = only("-r5.after-4.")?;
+    dir.objects().put(&key, "damage".into())?;
+    managed.ended(&["backup", "list", "--read-data"], 1)?;
+    let first = list(&managed)?.into_iter().min_by_key(|it| it["revision"].as_i64());
+    ensure_safety_eq!(first.context("a backup")?["reaches_revision"], 4);
+    is_reported("revision 5", phrases::backup::DAMAGED)?;
+
+    let (dir, key) = only("-r3.after-2.")?;
+    let content = dir.objects().get(&key, None)?;
+    dir.objects().delete(&key)?;
+    managed.run(&["doctor"])?;
+    is_reported("revisions 3 to 4", "is missing")?;
+    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["apply"], 0)?;
+    is_reported("revisions 3 to 4", "is missing")?;
+
+    dir.objects().put(&key, content)?;
+    managed.ended(&["backup", "create"], 0)?;
+    wait::until_blocking(SOON, "only the damaged delta is a loss", || {
+        let problems = managed.status()?["problems"].to_string();
+        ensure!(problems.contains("history-lost") && !problems.contains("3 to 4"), "{problems}");
+        anyhow::Ok(())
+    })
 }
 
 #[test]
