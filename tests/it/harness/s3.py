@@ -145,6 +145,8 @@ def serve(request):
             return refusal(request, 409, "ObjectLockedByBucketPolicy")
         answer = Response.from_app(moto, request.environ, buffered=True)
         print(call, request.path, file=calls)
+    if fault(request) == "deny missing" and call in ("get", "head") and answer.status_code == 404:
+        return refusal(request, 403, "AccessDenied")
     if fault(request) == "flip" and call == "get" and ".db.zst" in request.path:
         body = bytearray(answer.get_data())
         body[len(body) // 2] ^= 1

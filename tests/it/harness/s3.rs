@@ -83,7 +83,7 @@ impl S3 {
     /// (as with Object Lock), `archive PART_OF_KEY`, or empty for none. The bucket also has two
     /// keys under `shared/` that are not valid paths. `stall PART_OF_KEY` blocks the requests for
     /// matching objects, and creates the file `stalled`. `write-once` refuses overwrites and
-    /// deletions, as a bucket lock of R2 does.
+    /// deletions, as a bucket lock of R2 does. `deny missing` answers 403 instead of 404.
     pub(crate) fn fail(&self, how: &str) -> Result<()> {
         Ok(disk::replace(&RealDisk, &self.dir.path().join("fault"), how.as_bytes())?)
     }

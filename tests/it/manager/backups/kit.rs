@@ -57,6 +57,8 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
         fs::create_dir_all(copy.with_file_name(""))?;
         fs::copy(file, copy)?;
     }
+    // Ceph has answered in this way if listing is limited to a prefix.
+    s3.fail("deny missing")?;
     managed.ended(&["apply"], 0)?;
     status_has(&managed, REBUILD, r#""ready":true"#)?;
 
