@@ -93,6 +93,10 @@ impl Store {
         Delta::decode(id, &zstd::decode_all(self.load_delta(id)?.content())?)
     }
 
+    pub(crate) fn merge_deltas(&self, host: &str) -> io::Result<()> {
+        self.merge_among(&mut self.deltas()?.into_iter().collect(), host)
+    }
+
     #[expect(clippy::needless_pass_by_value, reason = "callers have no further use for the delta")]
     pub(crate) fn add_delta(&self, delta: Delta, epoch: u64, host: &str) -> io::Result<()> {
         self.add_packed(delta.pack(epoch)?, host)

@@ -10,7 +10,6 @@ use std::{
 
 use base::certificates::{EncryptedCa, IssuedCertificate};
 use bucket::{Refusal, StoreError};
-use disk::Open;
 use serde::{Deserialize, Serialize};
 
 pub use self::names::KIT_FILE;
@@ -264,12 +263,7 @@ impl Store {
     }
 
     fn kit_names(&self) -> io::Result<Vec<KitName>> {
-        let files: Vec<String> = if let Some(bucket) = self.bucket() {
-            bucket.join(KITS_DIR).list()?.objects.into_keys().collect()
-        } else {
-            let items = if_found(self.disk.list(&self.dir().join(KITS_DIR)))?;
-            items.into_iter().flatten().map(|it| it.name).collect()
-        };
+        let files = self.names_below(KITS_DIR)?;
         let names: BTreeSet<KitName> = files.iter().filter_map(|it| KitName::parse(it)).collect();
         Ok(names.into_iter().rev().collect())
     }
@@ -291,16 +285,6 @@ impl Store {
 
     fn put_kit(&self, name: &str, content: &[u8], writer: &str) -> io::Result<()> {
         // A failed read-back must not delete the only kit, so the caller compares instead.
-        if let Some(bucket) = self.bucket() {
-            return bucket.objects().put(&bucket.key(name), content.to_vec().into());
-        }
-        let draft = self.dir().join(format!("{KIT_FILE}.{writer}.new"));
-        let file = self.disk.open(&draft, Open::Create)?;
-        file.set_len(0)?;
-        file.write_at(content, 0)?;
-        file.sync()?;
-        drop(file);
-        self.create_below(KITS_DIR)?;
-        self.disk.rename(&draft, &self.dir().join(name))
+        self.put_file(name, content.to_vec(), &format!("{KIT_FILE}.{writer}.new"))
     }
 }

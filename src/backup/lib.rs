@@ -101,7 +101,7 @@ pub use snapshot_use::SnapshotUse;
 pub use storage_version::check_storage_version;
 pub use store::{
     BINARY_BYTES_MAX, Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, binary_digest, cluster_of,
-    stores_at, stores_below, stores_in,
+    has_vanished, stores_at, stores_below, stores_in,
 };
 pub use upload::{PartJob, PartOutcome, Step, Uploaded, Uploader};
 pub use usage::{

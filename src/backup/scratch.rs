@@ -47,7 +47,7 @@ impl Scratch {
     }
 
     /// Takes the first of these directories that is writable and has room for `bytes`. A missing
-    /// one is created.
+    /// one is created if the caller `may_create` it.
     ///
     /// # Errors
     /// There is none. The error has the cause for each.
@@ -55,11 +55,12 @@ impl Scratch {
         disk: &WatchedDisk,
         candidates: impl IntoIterator<Item = PathBuf>,
         bytes: u64,
+        may_create: bool,
     ) -> io::Result<Self> {
         let mut causes = Vec::new();
         for directory in candidates {
             let directory = std::path::absolute(directory)?;
-            let created = disk.create_dir_all(&directory);
+            let created = if may_create { disk.create_dir_all(&directory) } else { Ok(()) };
             let opened =
                 created.and_then(|()| Self::new(Arc::new(disk.clone()), directory.clone()));
             match opened.map(|scratch| disk.left_after(&directory, bytes).map(|_| scratch)) {
@@ -217,8 +218,9 @@ mod tests {
         let [file, free] = ["file", "free"].map(|it| root.path().join(it));
         disk::replace(&RealDisk, &file, b"").unwrap();
         let (disk, all) = (WatchedDisk::new(Arc::new(RealDisk), 0), [file.join("s"), free.clone()]);
-        assert_eq!(Scratch::choose(&disk, all.clone(), 1).unwrap().directory(), free);
-        let error = Scratch::choose(&disk, all.clone(), u64::MAX).unwrap_err().to_string();
+        assert!(Scratch::choose(&disk, all.clone(), 1, false).is_err() && !free.exists());
+        assert_eq!(Scratch::choose(&disk, all.clone(), 1, true).unwrap().directory(), free);
+        let error = Scratch::choose(&disk, all.clone(), u64::MAX, true).unwrap_err().to_string();
         assert!(all.iter().all(|it| error.contains(it.to_str().unwrap())), "{error}");
     }
 

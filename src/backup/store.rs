@@ -28,6 +28,7 @@ pub(crate) use files::{NOT_READ_BACK, if_found};
 pub use names::cluster_of;
 pub(crate) use names::{id_of, ids, was_tried};
 pub use remote::{CHUNK_BYTES, RemoteFiles};
+pub use root::has_vanished;
 pub use survey::Survey;
 
 use std::{

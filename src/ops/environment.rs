@@ -7,7 +7,9 @@ use std::{
 
 use backup::{Meter, WatchedDisk};
 use base::{Clock, limits::DISK_RESERVE};
+use bucket::{Bucket, ConfigError, Credentials};
 use disk::Disk;
+use spec::StoreUrl;
 
 use crate::manual::Manual;
 
@@ -31,6 +33,16 @@ impl Environment {
     /// The disk for temporary files. It leaves room for the WAL of an etcd that may run on this machine.
     pub(crate) fn watched_disk(&self) -> WatchedDisk {
         WatchedDisk::new(self.disk.clone(), DISK_RESERVE)
+    }
+
+    /// Opens an object store with the credentials in `file`, or else with the operator's own.
+    pub(crate) fn bucket(
+        &self,
+        url: &StoreUrl,
+        file: Option<&Path>,
+    ) -> Result<Bucket, ConfigError> {
+        let variables = self.variables.with_default_profile();
+        Bucket::open(url, &Credentials::load(url, &*self.disk, file, &variables)?)
     }
 }
 

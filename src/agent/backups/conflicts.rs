@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, Catalog, Conflict, Manifest, Meter, Replaced, Scratch, Store};
+use backup::{BackupId, Catalog, Conflict, Manifest, Meter, Replaced, Store};
 use host::problem::ProblemCode;
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
@@ -161,12 +161,11 @@ async fn replace_in(
     backup: &Manifest,
 ) -> Result<Replaced, BackupError> {
     let catalog = Arc::new(catalog::gather(&dirs.cluster, StoreListing::Cached).await.catalog);
-    let (disk, scratch, backup) = (dirs.disk(), dirs.scratch.clone(), backup.clone());
     let _no_refill = dirs.cluster.backups.refill_lock.lock().await;
     let _guard = dirs.cluster.backups.lock.lock().await;
-    dirs.create_scratch().await?;
+    let (scratch, backup) = (dirs.create_scratch().await?, backup.clone());
     let replaced = with_refill(dirs, store, &catalog, move |refill| {
-        refill.replace_contradicted(&backup, &Scratch::new(disk, scratch)?)
+        refill.replace_contradicted(&backup, &scratch)
     });
     Ok(replaced.await??)
 }

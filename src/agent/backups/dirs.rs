@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Keyring, Manifest, Meter, Scratch, Store};
+use backup::{Keyring, Manifest, Meter, Scratch, Store, WatchedDisk};
 use disk::Disk;
 use futures::future::join_all;
 use spec::BackupSpec;
@@ -171,12 +171,13 @@ impl BackupDirs {
     }
 
     /// Creates the scratch directory, unless it is on the disk of a directory that has disappeared.
-    pub(super) async fn create_scratch(&self) -> Result<(), BackupError> {
+    pub(super) async fn create_scratch(&self) -> Result<Scratch, BackupError> {
         let sibling = self.stores.iter().find(|it| it.dir().parent() == self.scratch.parent());
         let (sibling, disk, scratch) = (sibling.cloned(), self.disk(), self.scratch.clone());
         self.work(&self.scratch, move || {
             sibling.map(|it| it.exists()).transpose()?;
-            disk.create_dir_all(&scratch)
+            // The writers keep their own reserves.
+            Scratch::choose(&WatchedDisk::new(disk, 0), [scratch], 0, true)
         })
         .await
     }

@@ -97,7 +97,7 @@ async fn choose(cluster: &AgentContext, number: u64, bytes: u64) -> Result<PathB
     remove(cluster, abandoned(cluster, &candidates).await).await;
     let first = candidates[0].clone();
     let chosen =
-        in_dir(cluster, &first, WORK_MAX, move || Scratch::choose(&disk, candidates, bytes));
+        in_dir(cluster, &first, WORK_MAX, move || Scratch::choose(&disk, candidates, bytes, true));
     let scratch = chosen.await.map_err(|error| {
         let advice = "Free disk space there, or select another host with --agent";
         std::io::Error::other(format!("cannot write the snapshot: {error}. {advice}"))

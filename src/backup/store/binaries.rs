@@ -9,7 +9,6 @@ use std::{
 };
 
 use bucket::Refusal;
-use disk::Open;
 
 use super::{Store, if_found};
 use crate::{sha256::Sha256, snapshot::damaged};
@@ -40,13 +39,7 @@ fn name(path: &Path, sha256: &str) -> String {
 impl Store {
     /// The digests that the copies of the hosts' `path` claim to have.
     pub fn binaries(&self, path: &Path) -> io::Result<Vec<String>> {
-        let files: Vec<String> = if let Some(bucket) = self.bucket() {
-            bucket.join(DIR).list()?.objects.into_keys().collect()
-        } else {
-            let items = if_found(self.disk.list(&self.dir().join(DIR)))?;
-            items.into_iter().flatten().map(|it| it.name).collect()
-        };
-        let ending = ending(path);
+        let (files, ending) = (self.names_below(DIR)?, ending(path));
         Ok(files.iter().filter_map(|it| it.strip_suffix(&ending)).map(str::to_owned).collect())
     }
 
@@ -83,20 +76,7 @@ impl Store {
     pub fn write_binary(&self, path: &Path, content: Vec<u8>, writer: &str) -> io::Result<()> {
         let sha256 = binary_digest(&content);
         let name = name(path, &sha256);
-        if let Some(bucket) = self.bucket() {
-            bucket.objects().put(&bucket.key(&name), content.into())?;
-        } else {
-            let draft = self.dir().join(format!("binary.{writer}.new"));
-            let file = self.disk.open(&draft, Open::Create)?;
-            let written = file.set_len(0).and_then(|()| file.write_at(&content, 0));
-            if let Err(error) = written.and_then(|()| file.sync()) {
-                drop(self.disk.remove_file(&draft));
-                return Err(error);
-            }
-            drop((file, content));
-            self.create_below(DIR)?;
-            self.disk.rename(&draft, &self.dir().join(&name))?;
-        }
+        self.put_file(&name, content, &format!("binary.{writer}.new"))?;
         match self.read_binary(path, &sha256) {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 self.invalidate_file(&name).and(Err(error))

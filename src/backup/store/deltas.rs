@@ -221,16 +221,12 @@ impl Store {
         Ok(())
     }
 
-    /// Merges small deltas into one file, if there are enough of them.
+    /// Merges small deltas into one file, if there are enough of them. `known` lists the deltas, and
+    /// is updated.
     ///
     /// # Errors
     /// A delta is damaged or does not continue the previous one. No revision is lost, but some may
     /// be stored twice.
-    pub fn merge_deltas(&self, host: &str) -> io::Result<()> {
-        self.merge_among(&mut deltas_in(&self.files()?), host)
-    }
-
-    /// Like [`Store::merge_deltas`], without listing the store. Updates `known`.
     pub fn merge_among(&self, known: &mut BTreeMap<DeltaId, u64>, host: &str) -> io::Result<()> {
         // Without a key, encrypted deltas cannot be read and must stay encrypted.
         let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();

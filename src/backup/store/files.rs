@@ -40,6 +40,15 @@ impl Store {
         Ok(items.into_iter().filter(|item| !item.is_dir).map(|it| (it.name, it.len)).collect())
     }
 
+    /// The names in a subdirectory, which need not exist.
+    pub(crate) fn names_below(&self, dir: &str) -> io::Result<Vec<String>> {
+        if let Some(bucket) = &self.bucket {
+            return Ok(bucket.join(dir).list()?.objects.into_keys().collect());
+        }
+        let items = if_found(self.disk.list(&self.dir.join(dir)))?;
+        Ok(items.into_iter().flatten().map(|it| it.name).collect())
+    }
+
     /// The error for the first backup file or delta in a local directory that this user may not open.
     #[must_use]
     pub fn access_denial(&self) -> Option<io::Error> {
@@ -132,6 +141,21 @@ impl Store {
             return Err(io::Error::other(format!("{name}: {NOT_READ_BACK}")));
         }
         Ok(())
+    }
+
+    /// Writes a file that may be in a subdirectory, without reading it back. `draft` is its temporary
+    /// name in a directory.
+    pub(crate) fn put_file(&self, name: &str, content: Vec<u8>, draft: &str) -> io::Result<()> {
+        if let Some(bucket) = &self.bucket {
+            return bucket.objects().put(&bucket.key(name), content.into());
+        }
+        let draft = self.path(draft)?;
+        let file = self.disk.open(&draft, Open::Create)?;
+        let written = file.set_len(0).and_then(|()| file.write_at(&content, 0));
+        written.and_then(|()| file.sync()).inspect_err(|_| drop(self.disk.remove_file(&draft)))?;
+        drop(file);
+        name.split_once('/').map_or(Ok(()), |(dir, _)| self.create_below(dir))?;
+        self.disk.rename(&draft, &self.path(name)?)
     }
 
     /// Removes a file whose content must not be used. Where deletion is denied, it is emptied instead.

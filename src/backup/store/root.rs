@@ -41,6 +41,14 @@ fn registered(disk: &dyn Disk, state_dir: &Path) -> io::Result<BTreeSet<PathBuf>
     Ok(content.map(|content| serde_json::from_slice(&content)).transpose()?.unwrap_or_default())
 }
 
+/// Whether all directories that an agent has registered in `to` have disappeared.
+#[must_use]
+pub fn has_vanished(disk: &dyn Disk, state_dir: &Path, to: &Path) -> bool {
+    let mut known = registered(disk, state_dir).unwrap_or_default();
+    known.retain(|it| it.parent() == Some(to));
+    !known.is_empty() && !known.iter().any(|it| disk.exists(it).unwrap_or(false))
+}
+
 impl Store {
     /// Uses an agent's register, so that a disappearance is also recognised by later operations.
     #[must_use]
@@ -139,10 +147,13 @@ mod tests {
         assert_eq!(refill(&first).backups, [manifest.id], "the first use creates it");
         disk.rename(to, away).unwrap();
         refuses_all(&first);
+        assert!(!has_vanished(&disk, state, to));
         first.remember().unwrap();
+        assert!(has_vanished(&disk, state, to));
         refuses_all(&open());
         // The remedy that the error names.
         disk.create_dir_all(first.dir()).unwrap();
         assert_eq!(refill(&open()).backups, [manifest.id]);
+        assert!(!has_vanished(&disk, state, to));
     }
 }

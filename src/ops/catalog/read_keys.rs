@@ -2,11 +2,13 @@
 
 use std::{
     io,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{KeyQuery, Packing, ReplayError, Route, Scratch, SnapshotFacts, SortedKeys};
+use backup::{
+    KeyQuery, Packing, ReplayError, Route, Scratch, SnapshotFacts, SortedKeys, has_vanished,
+};
 use base::{ErrorChain, unix_ms};
 use disk::{Disk, DiskFile, Open};
 use spec::ClusterSpec;
@@ -142,33 +144,27 @@ pub fn scratch(
     bytes: u64,
     environment: &Environment,
 ) -> Result<Scratch, Failure> {
-    let configured = spec
-        .filter(|spec| !is_workstation(spec))
-        .and_then(|spec| spec.backup.as_ref())
-        .map(|backup| {
-            let defaults = || backup.to.iter().map(|to| to.join("scratch")).collect();
-            backup.scratch.clone().map_or_else(defaults, |directory| vec![directory])
-        });
-    let candidates = configured.unwrap_or_default().into_iter().chain([std::env::temp_dir()]);
-    let (needed, mut causes) = (bytes.saturating_mul(SCRATCH_FACTOR), Vec::new());
-    let mut tight = Vec::new();
-    for directory in candidates {
-        let disk = environment.watched_disk();
-        let usable = disk.left_after(&directory, 0).and_then(|free| {
-            Ok((free, Scratch::new(std::sync::Arc::new(disk), directory.clone())?))
-        });
-        match usable {
-            Ok((free, scratch)) if free >= needed => return Ok(scratch),
-            Ok(found) => tight.push(found),
-            Err(error) => causes.push(format!("{}: {error}", directory.display())),
-        }
-    }
-    tight.into_iter().max_by_key(|(free, _)| *free).map(|(_, scratch)| scratch).ok_or_else(|| {
-        let causes = causes.join("; ");
+    let mut all = spec.map(|it| configured_scratch(it, environment)).unwrap_or_default();
+    all.push(std::env::temp_dir());
+    let (disk, needed) = (environment.watched_disk(), bytes.saturating_mul(SCRATCH_FACTOR));
+    let chosen = Scratch::choose(&disk, all.clone(), needed, false).or_else(|_| {
+        all.sort_by_cached_key(|it| std::cmp::Reverse(disk.free_bytes(it).ok()));
+        Scratch::choose(&disk, all, 0, false)
+    });
+    chosen.map_err(|causes| {
         Failure::failed(format!(
             "no directory can hold temporary files ({causes}). Set TMPDIR to one that can."
         ))
     })
+}
+
+/// The scratch directories of `[backup]` on this machine, except those on a disk that is not mounted.
+pub(crate) fn configured_scratch(spec: &ClusterSpec, environment: &Environment) -> Vec<PathBuf> {
+    let Some(backup) = spec.backup.as_ref().filter(|_| !is_workstation(spec)) else {
+        return vec![];
+    };
+    let (disk, state_dir) = (&*environment.disk, &spec.agent.state_dir);
+    Scratch::candidates(backup, |to| backup.is_staging || !has_vanished(disk, state_dir, to))
 }
 
 pub fn scratch_failed(scratch: &Scratch, error: &io::Error) -> Failure {

@@ -11,7 +11,7 @@ use std::{
 use backup::{
     BackupId, History, KeyFileError, Keyring, KitHistory, ListedLocation, RebuildKit, Store,
 };
-use bucket::{Bucket, Credentials, StoreError};
+use bucket::StoreError;
 use spec::StoreUrl;
 
 use crate::{
@@ -319,7 +319,7 @@ fn stores(
     request: &SourceRequest<'_>,
     environment: &Environment,
 ) -> Result<(Vec<Store>, Option<String>), SourceError> {
-    let Environment { disk, variables, .. } = environment;
+    let disk = &environment.disk;
     let unreadable = |cause| SourceError::Unreadable { location: request.from.to_owned(), cause };
     let Some(url) = request.from.to_str().filter(|from| StoreUrl::is_meant(from)) else {
         let dir = std::path::absolute(request.from).map_err(unreadable)?;
@@ -327,14 +327,9 @@ fn stores(
         return Ok((found.into_iter().collect::<Result<_, _>>().map_err(unreadable)?, None));
     };
     let url = url.parse::<StoreUrl>().map_err(|why| SourceError::InvalidUrl(why.to_string()))?;
-    let bucket = Credentials::load(
-        &url,
-        &**disk,
-        request.credentials_file,
-        &variables.with_default_profile(),
-    )
-    .and_then(|credentials| Bucket::open(&url, &credentials))
-    .map_err(|error| unreadable(io::Error::other(error.to_string())))?;
+    let bucket = environment
+        .bucket(&url, request.credentials_file)
+        .map_err(|error| unreadable(io::Error::other(error.to_string())))?;
     backup::stores_at(disk, &bucket).map_err(unreadable)
 }
 

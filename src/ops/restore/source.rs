@@ -7,7 +7,7 @@ use std::{
 };
 
 use backup::{
-    History, Manifest, Packing, SavedDir, SnapshotFacts, V2Facts, WatchedDisk,
+    History, Manifest, Packing, SavedDir, Scratch, SnapshotFacts, V2Facts, WatchedDisk,
     check_storage_version, copy_as_snapshot, free_space, inspect_dir, read_saved_file,
     seal_database, set_v2_keys, write_empty_snapshot,
 };
@@ -21,6 +21,7 @@ use supervise::child;
 use crate::{
     catalog::{
         discover::{ClusterBackups, is_workstation},
+        read_keys::configured_scratch,
         restore_point::RestorePoint,
     },
     environment::Environment,
@@ -140,7 +141,9 @@ impl RestoreSource<'_> {
                     Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
                 })
             }
-            Self::Backup(point) => build(point, backups, scratch(spec), spec, environment),
+            Self::Backup(point) => {
+                build(point, backups, scratch(spec, environment), spec, environment)
+            }
         };
         let made = Readable { file: made?, owner: Some(environment.disk.clone()) };
         check_storage_version(&*environment.disk, &made.file).map_err(|error| {
@@ -355,26 +358,18 @@ fn build(
     environment: &Environment,
 ) -> Result<PathBuf, Failure> {
     let (disk, mut full) = (watched_disk(spec, environment), Vec::new());
+    let (manifest, revision) = (point.manifest, point.state.revision);
+    // The restore compacts all history anyway.
+    let unpack = |file: PathBuf| {
+        backups.catalog.unpack_at(&disk, manifest, revision, History::Dropped, &file).map(|()| file)
+    };
     for dir in dirs {
-        let file = match new_file(&disk, &dir, point.manifest.snapshot.bytes) {
-            Ok(file) => file,
-            Err(error) => {
-                full.push(error.to_string());
-                continue;
+        match new_file(&disk, vec![dir], manifest.snapshot.bytes).map(unpack) {
+            Ok(Err(error)) if error.kind() != io::ErrorKind::StorageFull => {
+                return Err(error.into());
             }
-        };
-        // The restore compacts all history anyway.
-        match backups.catalog.unpack_at(
-            &disk,
-            point.manifest,
-            point.state.revision,
-            History::Dropped,
-            &file,
-        ) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                full.push(error.to_string());
-            }
-            built => return Ok(built.map(|()| file)?),
+            Ok(Err(error)) | Err(error) => full.push(error.to_string()),
+            Ok(Ok(file)) => return Ok(file),
         }
     }
     Err(no_scratch(&full))
@@ -388,7 +383,7 @@ pub(super) fn rehearse(
     spec: &ClusterSpec,
     environment: &Environment,
 ) -> Result<u64, Failure> {
-    let mut existing = scratch(spec);
+    let mut existing = scratch(spec, environment);
     existing.retain(|dir| dir.exists() && disk::not_writable(dir).is_none());
     if existing.is_empty() {
         existing.push(std::env::temp_dir());
@@ -404,13 +399,13 @@ fn watched_disk(spec: &ClusterSpec, environment: &Environment) -> WatchedDisk {
     WatchedDisk::new(environment.disk.clone(), reserve)
 }
 
-/// Returns a path in `dir`, if that has room for `bytes`.
-fn new_file(disk: &WatchedDisk, dir: &Path, bytes: u64) -> io::Result<PathBuf> {
-    let dir = std::path::absolute(dir)?;
-    disk.create_dir_all(&dir)?;
-    let start = clear(disk, &dir)?;
-    disk.left_after(&dir, bytes)?;
-    Ok(dir.join(format!("{start}{}.db", std::process::id())))
+/// Returns this process's path in the first of `dirs` that has room for `bytes`.
+fn new_file(disk: &WatchedDisk, dirs: Vec<PathBuf>, bytes: u64) -> io::Result<PathBuf> {
+    // Other machines may share the directory.
+    let start = format!("restore-{}-", nix::unistd::gethostname()?.display());
+    let cleared = dirs.into_iter().inspect(|dir| remove_abandoned(disk, dir, &start));
+    let scratch = Scratch::choose(disk, cleared, bytes, true)?;
+    Ok(scratch.directory().join(format!("{start}{}.db", std::process::id())))
 }
 
 fn no_scratch(causes: &[String]) -> Failure {
@@ -421,13 +416,10 @@ fn no_scratch(causes: &[String]) -> Failure {
 }
 
 /// The candidate directories for temporary snapshots, in order of preference.
-fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
-    if is_workstation(spec) {
-        return vec![std::env::temp_dir()];
-    }
-    let Some(backup) = &spec.backup else { return vec![spec.dir.clone()] };
-    let dirs = || backup.to.iter().map(|to| to.join("scratch")).collect();
-    backup.scratch.clone().map_or_else(dirs, |dir| vec![dir])
+fn scratch(spec: &ClusterSpec, environment: &Environment) -> Vec<PathBuf> {
+    let configured = configured_scratch(spec, environment);
+    let other = if is_workstation(spec) { std::env::temp_dir() } else { spec.dir.clone() };
+    if configured.is_empty() { vec![other] } else { configured }
 }
 
 /// Calls `make` with a path in the first scratch directory that has `bytes` free.
@@ -437,27 +429,19 @@ fn in_scratch(
     environment: &Environment,
     make: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<PathBuf, Failure> {
-    let (disk, mut full) = (watched_disk(spec, environment), Vec::new());
-    for dir in scratch(spec) {
-        match new_file(&disk, &dir, bytes) {
-            Ok(file) => return make(&file).map(|()| file),
-            Err(error) => full.push(error.to_string()),
-        }
-    }
-    Err(no_scratch(&full))
+    let file = new_file(&watched_disk(spec, environment), scratch(spec, environment), bytes);
+    let file = file.map_err(|error| no_scratch(&[error.to_string()]))?;
+    make(&file).map(|()| file)
 }
 
-/// Removes files left by this machine's interrupted restores; other machines may share the
-/// directory. Returns this machine's file name prefix.
-fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<String> {
-    let machine = nix::unistd::gethostname().map_err(io::Error::from)?;
-    let start = format!("restore-{}-", machine.display());
-    for item in disk.list(dir)? {
-        let pid = item.name.strip_prefix(&start).and_then(|rest| Some(rest.split_once(".db")?.0));
+/// Removes the files of this machine's restores whose process has exited.
+fn remove_abandoned(disk: &dyn Disk, dir: &Path, start: &str) {
+    for item in disk.list(dir).unwrap_or_default() {
+        let pid = item.name.strip_prefix(start).and_then(|rest| Some(rest.split_once(".db")?.0));
         let pid = pid.and_then(|pid| pid.parse::<u32>().ok());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
-            disk.remove_file(&item.path)?;
+            // Another user's file stays.
+            disk.remove_file(&item.path).unwrap_or_default();
         }
     }
-    Ok(start)
 }

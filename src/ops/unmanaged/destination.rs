@@ -8,7 +8,7 @@ use std::{
 use backup::{
     Backup, BackupId, Deletion, FileId, Keyring, Manifest, Reason, Store, Uploader, Verified,
 };
-use bucket::{Bucket, Credentials, StoreError};
+use bucket::StoreError;
 use disk::{Disk, DiskLock};
 use sha2::{Digest as _, Sha256};
 use spec::{Retention, StoreUrl};
@@ -96,21 +96,16 @@ impl<'a> Destination<'a> {
         runner: Runner,
         environment: &Environment,
     ) -> Result<Self, Failure> {
-        let Environment { disk, variables, meter, .. } = environment;
+        let Environment { disk, meter, .. } = environment;
         let (WriterState { name, uuid, .. }, mut retries) = (writer, Retries::new(meter));
         let (store, root, found) =
             if let Some(url) = to.to_str().filter(|to| StoreUrl::is_meant(to)) {
                 let url = url
                     .parse::<StoreUrl>()
                     .map_err(|why| Failure::new(USAGE, format!("--to: {why}")))?;
-                let bucket = Credentials::load(
-                    &url,
-                    &**disk,
-                    credentials_file,
-                    &variables.with_default_profile(),
-                )
-                .and_then(|credentials| Bucket::open(&url, &credentials))
-                .map_err(|error| Failure::failed(format!("{url}: {error}")))?;
+                let bucket = environment
+                    .bucket(&url, credentials_file)
+                    .map_err(|error| Failure::failed(format!("{url}: {error}")))?;
                 let found = retries.run(|| backup::stores_at(disk, &bucket)).map(|it| it.0);
                 (Store::remote(disk.clone(), &bucket, name, uuid), url.to_string().into(), found)
             } else {

@@ -6,7 +6,6 @@ use std::{
 };
 
 use backup::{Keyring, ListedLocation, Store};
-use bucket::{Bucket, Credentials};
 use spec::{ClusterSpec, StoreUrl};
 
 use super::{BackupSource, is_workstation};
@@ -73,17 +72,10 @@ impl<'a> Reader<'a> {
         url: &StoreUrl,
         reporter: &mut dyn Reporter,
     ) -> Result<Vec<ListedLocation>, Failure> {
-        let Environment { disk, variables, .. } = self.environment;
+        let disk = &self.environment.disk;
         let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
-        let credentials = Credentials::load(
-            url,
-            &**disk,
-            self.credentials_file.as_deref(),
-            &variables.with_default_profile(),
-        );
-        let bucket = credentials
-            .and_then(|it| Bucket::open(url, &it))
-            .map_err(|it| to_failure(it.to_string()))?;
+        let bucket = self.environment.bucket(url, self.credentials_file.as_deref());
+        let bucket = bucket.map_err(|it| to_failure(it.to_string()))?;
         let mut warnings = Vec::new();
         let found = backup::stores_at(disk, &bucket).and_then(|(all, skipped)| {
             warnings.extend(skipped);
