@@ -112,7 +112,7 @@ impl Evaluated {
 
 impl Store {
     /// Lists the store, and deletes what the rules do not keep and what crashes have left.
-    pub fn prune(
+    pub(crate) fn prune(
         &self,
         rules: &BackupSpec,
         now_s: u64,
@@ -129,7 +129,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StillNeeded`], before anything is deleted.
-    pub fn delete(
+    pub(crate) fn delete(
         &self,
         deletions: &[Deletion],
         verifies: bool,

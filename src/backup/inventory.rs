@@ -90,7 +90,7 @@ impl ListedLocation {
     }
 
     /// Lists the deltas of a store whose backups are already known.
-    pub fn with_backups(store: Store, backups: Vec<Backup>) -> io::Result<Self> {
+    pub(crate) fn with_backups(store: Store, backups: Vec<Backup>) -> io::Result<Self> {
         let files = store.files()?;
         Self::with_files(store, backups, files)
     }

@@ -237,7 +237,7 @@ impl Store {
     ///
     /// # Errors
     /// Also if the keyring does not encrypt, or the store's directory does not exist.
-    pub fn write_kit(&self, kit: &RebuildKit, writer: &str) -> io::Result<()> {
+    pub(crate) fn write_kit(&self, kit: &RebuildKit, writer: &str) -> io::Result<()> {
         let content = self.encrypt_kit(kit)?;
         let last = self.kit_names()?.first().map_or(0, |it| it.number);
         let number = last.checked_add(1).ok_or_else(|| {
@@ -254,7 +254,7 @@ impl Store {
     }
 
     /// Like [`Store::write_kit`], but only replaces the file with the fixed name.
-    pub fn overwrite_kit(&self, kit: &RebuildKit, writer: &str) -> io::Result<()> {
+    pub(crate) fn overwrite_kit(&self, kit: &RebuildKit, writer: &str) -> io::Result<()> {
         self.put_kit(KIT_FILE, &self.encrypt_kit(kit)?, writer)
     }
 

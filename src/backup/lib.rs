@@ -2,7 +2,7 @@
 //!
 //! A backup is a compressed, optionally encrypted etcd snapshot with a manifest. A [`Delta`] holds
 //! the changes in a range of later revisions. The files are self-describing, so a restore needs no
-//! agent. [`Store`] reads and writes one cluster's files in one location. [`Catalog`] combines the
+//! agent. [`Store`] reads one cluster's files in one location, and [`Directory`] writes them. [`Catalog`] combines the
 //! listings of all locations, decides which states can be restored, and builds the snapshot of any
 //! of them. [`Backlog`] turns watch events into deltas, [`evaluate`] applies the retention rules,
 //! [`Refill`] repairs a directory from other copies, and [`Uploader`] copies files to an object
@@ -23,6 +23,7 @@ mod delta;
 #[cfg(test)]
 mod delta_reference;
 mod delta_stream;
+mod directory;
 #[cfg(test)]
 mod fixture;
 mod free_space;
@@ -68,6 +69,7 @@ pub use compose::{Base, History};
 pub use deletion::{Deletion, Reason, StillNeeded};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
+pub use directory::Directory;
 pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};
 pub use id::{BackupId, IdError, find};
 pub use inventory::{FileId, Inventory, ListedLocation};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use backup::{FileId, ListedLocation, evaluate, expiring, rules_for};
+use backup::{Directory, FileId, ListedLocation, evaluate, expiring, rules_for};
 use spec::{BackupSpec, ClusterSpec};
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{
@@ -173,7 +173,7 @@ impl<'a> Pruning<'a> {
         for ListedLocation { store, .. } in &own {
             let Some(rules) = rules_for(&self.rules, store) else { continue };
             let location = store.dir().display();
-            match store.prune(&rules, self.now_s(), drop) {
+            match Directory(store.clone()).prune(&rules, self.now_s(), drop) {
                 Ok(verdicts) => {
                     reporter.line(&format!("{location}:"));
                     verdicts.lines().for_each(|(_, line)| reporter.line(&line));

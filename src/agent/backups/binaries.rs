@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BINARY_BYTES_MAX, Store, binary_digest};
+use backup::{BINARY_BYTES_MAX, Directory, Store, binary_digest};
 use host::{BinaryDigest, BinaryReport};
 use spec::{BackupSpec, Binary, ClusterSpec};
 use supervise::process::FileStamp;
@@ -133,7 +133,7 @@ impl StoredCopy {
         if let Some((.., cause)) = self.failed.as_ref().filter(|it| Instant::now() < it.1) {
             return Err(io::Error::other(cause.clone()).into());
         }
-        let (file, there) = (path.to_owned(), store.watched());
+        let (file, there) = (path.to_owned(), Directory(store.watched()));
         let written = run(cluster, &store, move || there.write_binary(&file, read(&file)?, &host));
         if let Err(error) = written.await {
             let last = self.failed.as_ref().map(|it| it.0);

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use backup::{BackupId, Manifest, Store, WatchedDisk};
+use backup::{BackupId, Directory, Manifest, WatchedDisk};
 use bytes::Bytes;
 use control::{BackupRecord, TakenBackup};
 use futures::{FutureExt as _, StreamExt as _, stream::BoxStream};
@@ -121,7 +121,7 @@ async fn fetch(
     dirs: &BackupDirs,
     taken: &TakenBackup,
     id: BackupId,
-    store: &Store,
+    store: &Directory,
 ) -> Result<Fetched, BackupError> {
     let cluster = &dirs.cluster;
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
@@ -211,7 +211,7 @@ async fn receive(
     from: &str,
     mut chunks: Streaming<BackupChunk>,
     id: BackupId,
-    store: &Store,
+    store: &Directory,
 ) -> Result<Fetched, BackupError> {
     let cluster = &dirs.cluster;
     let first = timeout(FIRST_MAX, chunks.message()).await;

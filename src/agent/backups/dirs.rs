@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Keyring, Manifest, Meter, Scratch, Store, WatchedDisk};
+use backup::{Directory, Keyring, Manifest, Meter, Scratch, Store, WatchedDisk};
 use disk::Disk;
 use futures::future::join_all;
 use spec::BackupSpec;
@@ -49,7 +49,7 @@ pub(super) struct BackupDirs {
     pub(super) uuid: String,
     pub(super) epoch: u64,
     /// The stores in the usable directories.
-    pub(super) stores: Vec<Store>,
+    pub(super) stores: Vec<Directory>,
     /// The progress of work in `stores`.
     pub(super) meter: Meter,
     pub(super) keyring: Keyring,
@@ -91,14 +91,14 @@ impl BackupDirs {
         check_usable(cluster, &scratch, None, check).await?;
         let meter = Meter::default();
         let stores =
-            stores.into_iter().map(|it| it.with_keyring(keyring.clone()).with_meter(&meter));
+            stores.into_iter().map(|it| it.0.with_keyring(keyring.clone()).with_meter(&meter));
         Ok(Self {
             cluster: cluster.clone(),
             spec: desired,
             name: spec.name.clone(),
             uuid,
             epoch: lineage.epoch.get(),
-            stores: stores.collect(),
+            stores: stores.map(Directory).collect(),
             meter,
             keyring,
             faults,
@@ -230,10 +230,10 @@ async fn usable_stores(
     name: &str,
     uuid: &str,
     check: Check,
-) -> (Vec<Store>, Vec<String>) {
+) -> (Vec<Directory>, Vec<String>) {
     let checked = desired.to.iter().map(|to| async {
         let store = open(cluster, desired, to, name, uuid);
-        check_usable(cluster, to, Some(store.clone()), check).await.map(|()| store)
+        check_usable(cluster, to, Some(store.clone()), check).await.map(|()| Directory(store))
     });
     let checked = join_all(checked).await;
     let faults = checked.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
@@ -241,7 +241,7 @@ async fn usable_stores(
 }
 
 /// The scratch directories that go with these usable directories.
-pub(super) fn scratch_among(desired: &BackupSpec, stores: &[Store]) -> Vec<PathBuf> {
+pub(super) fn scratch_among(desired: &BackupSpec, stores: &[Directory]) -> Vec<PathBuf> {
     Scratch::candidates(desired, |to| stores.iter().any(|it| it.dir().parent() == Some(to)))
 }
 

@@ -193,7 +193,7 @@ async fn check_here(dirs: &BackupDirs, id: BackupId) -> CheckBackupsResponse {
     *dirs.cluster.backups.store_checks.lock() += 1;
     for store in &dirs.stores {
         let checked = async {
-            let listed = store.clone();
+            let listed = store.0.clone();
             let source = dirs.work(store.dir(), move || ListedLocation::list(listed)).await?;
             let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
             let backup = backups.filter(|it| it.id == id).map(|it| FileId::Backup(it.id));

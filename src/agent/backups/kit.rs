@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, Store, is_unusable_kit};
+use backup::{Directory, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, Store, is_unusable_kit};
 use control::ControlState;
 use host::KitReport;
 use host::problem::ProblemCode;
@@ -188,7 +188,7 @@ async fn update(
         Destination::Store(_) => false,
     };
     rewrites.lock().track(&kit, keyring.recipients());
-    let work = move || refresh(&store.with_keyring(keyring), &kit, &host, &rewrites);
+    let work = move || refresh(&Directory(store.with_keyring(keyring)), &kit, &host, &rewrites);
     let is_stored = match to {
         Destination::Directory(_) => dirs::in_dir(cluster, &dir, WRITE_MAX, work).await?,
         Destination::Store(_) => {
@@ -290,7 +290,7 @@ impl Rewrites {
 /// Writes the kit unless the store has a recent, equal one. Returns whether it was read from the
 /// store afterwards. Another host may have replaced it in between. Blocks.
 fn refresh(
-    store: &Store,
+    store: &Directory,
     kit: &RebuildKit,
     host: &str,
     rewrites: &Mutex<Rewrites>,
@@ -348,7 +348,7 @@ mod tests {
     use super::*;
 
     fn refresh(store: &Store, kit: &RebuildKit, host: &str) -> io::Result<bool> {
-        super::refresh(store, kit, host, &Mutex::default())
+        super::refresh(&Directory(store.clone()), kit, host, &Mutex::default())
     }
 
     #[test]
@@ -360,7 +360,7 @@ mod tests {
             let store = Store::new(Arc::new(RealDisk), root.path(), "c", "01234567");
             std::fs::create_dir_all(store.dir()).unwrap();
             let keyring = Keyring::for_reading(&RealDisk, &key);
-            (store.with_keyring(keyring), Mutex::new(Rewrites::default()))
+            (Directory(store.with_keyring(keyring)), Mutex::new(Rewrites::default()))
         });
         let kits_after = |kit: &RebuildKit| {
             for (store, rewrites) in hosts.iter().cycle().take(12) {
@@ -386,7 +386,7 @@ mod tests {
         let key = root.path().join("key");
         disk::replace(&RealDisk, &key, backup::generate_key().0.as_bytes()).unwrap();
         let plain = Store::new(Arc::new(RealDisk), root.path(), "c", "01234567");
-        let store = plain.clone().with_keyring(Keyring::for_reading(&RealDisk, &key));
+        let store = Directory(plain.clone().with_keyring(Keyring::for_reading(&RealDisk, &key)));
         let mut kit = RebuildKit { version: KIT_VERSION, ..RebuildKit::default() };
         assert!(!refresh(&store, &kit, "h").unwrap() && !store.dir().exists());
         std::fs::DirBuilder::new().create(store.dir()).unwrap();

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use backup::{Backup, Evaluated, FileId, Store, Verified};
+use backup::{Backup, Directory, Evaluated, FileId, Verified};
 use control::BackupRecord;
 use futures::future::join_all;
 use spec::BackupSpec;
@@ -51,7 +51,7 @@ async fn prune_directories(dirs: &BackupDirs, record: &BackupRecord) -> PruneBac
     report
 }
 
-fn copy_verification(store: &Store, record: &BackupRecord) -> io::Result<()> {
+fn copy_verification(store: &Directory, record: &BackupRecord) -> io::Result<()> {
     let Some((Ok(id), at_ms)) = record.verified.as_ref().map(|(id, at)| (id.parse(), *at)) else {
         return Ok(());
     };
@@ -63,7 +63,7 @@ fn copy_verification(store: &Store, record: &BackupRecord) -> io::Result<()> {
     Ok(())
 }
 
-fn prune_store(store: &Store, rules: &BackupSpec, now_s: u64) -> io::Result<Evaluated> {
+fn prune_store(store: &Directory, rules: &BackupSpec, now_s: u64) -> io::Result<Evaluated> {
     store.prune(rules, now_s, |deletion| {
         if let FileId::Backup(_) = deletion.file {
             tracing::info!("deleted {deletion} from {}", store.dir().display());

@@ -1,6 +1,6 @@
 //! Opens the spec's object stores with this host's credentials.
 
-use backup::{Manifest, Store};
+use backup::{Directory, Manifest, Store};
 use bucket::{Bucket, Caveat, Credentials};
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
@@ -49,11 +49,11 @@ pub(super) fn store(dirs: &BackupDirs, bucket: &Bucket) -> Store {
 }
 
 /// Opens all object stores. Also returns the errors of those that cannot be opened.
-pub(super) async fn stores(dirs: &BackupDirs) -> (Vec<Store>, Vec<String>) {
+pub(super) async fn stores(dirs: &BackupDirs) -> (Vec<Directory>, Vec<String>) {
     let (mut stores, mut faults) = (Vec::new(), Vec::new());
     for url in &dirs.spec.stores {
         match open(&dirs.cluster, &dirs.spec, url).await {
-            Ok((bucket, _)) => stores.push(store(dirs, &bucket)),
+            Ok((bucket, _)) => stores.push(Directory(store(dirs, &bucket))),
             Err(why) => faults.push(format!("{url}: {why}")),
         }
     }
@@ -62,7 +62,7 @@ pub(super) async fn stores(dirs: &BackupDirs) -> (Vec<Store>, Vec<String>) {
 
 /// The manifests of the intact backups in all reachable object stores.
 pub(super) async fn manifests(dirs: &BackupDirs) -> Vec<Manifest> {
-    let list = |store: Store| blocking(move || Ok(store.list()?));
+    let list = |store: Directory| blocking(move || Ok(store.list()?));
     let listed = join_all(stores(dirs).await.0.into_iter().map(list)).await;
     listed.iter().flatten().flatten().filter_map(|backup| backup.whole().cloned()).collect()
 }

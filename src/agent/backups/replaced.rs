@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc};
 
-use backup::{BackupId, RebuildKit, Store};
+use backup::{BackupId, Directory, RebuildKit, Store};
 use futures::future::join_all;
 use host::problem::{Problem, ProblemCode, Subject};
 use spec::BackupSpec;
@@ -161,7 +161,7 @@ fn examine(
     }
     if relatives.values().any(|it| matches!(it, Relative::Successor))
         && let Some(store) = stores.iter().find(|it| is_own(it))
-        && let Err(error) = touch_kit(store, own.written_ms, writer)
+        && let Err(error) = touch_kit(&Directory(store.clone()), own.written_ms, writer)
     {
         tracing::debug!("cannot rewrite the rebuild kit in {}: {error}", store.dir().display());
     }
@@ -169,7 +169,7 @@ fn examine(
 }
 
 /// Shows the successor that this cluster runs, even if no client writes to it.
-fn touch_kit(store: &Store, written_ms: u64, writer: &str) -> io::Result<()> {
+fn touch_kit(store: &Directory, written_ms: u64, writer: &str) -> io::Result<()> {
     let Some(kit) = store.read_kit()? else { return Ok(()) };
     let is_due = kit.written_ms.abs_diff(written_ms) >= NEW_KIT_INTERVAL_MS;
     let kit = RebuildKit { written_ms, ..kit };
@@ -274,7 +274,7 @@ mod tests {
             let store = Store::new(Arc::new(RealDisk), root, "c", &kit.uuid)
                 .with_keyring(Keyring::for_reading(&RealDisk, &key));
             std::fs::create_dir_all(store.dir()).unwrap();
-            store.write_kit(&kit, "h").unwrap();
+            Directory(store.clone()).write_kit(&kit, "h").unwrap();
             Cluster { store, kit, relatives: Relatives::new(), started: Instant::now() }
         })
     }

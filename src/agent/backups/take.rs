@@ -8,7 +8,7 @@ use std::{
 };
 
 use backup::{
-    BackupId, Content, KeysHash, Manifest, SnapshotFacts, free_space, read_snapshot,
+    BackupId, Content, Directory, KeysHash, Manifest, SnapshotFacts, free_space, read_snapshot,
     require_free_space, set_v2_keys,
 };
 use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, shown_transfer, v2::V2Keys};
@@ -367,7 +367,7 @@ async fn store(
         let dir = store.dir();
         let text = format!("writing the backup to {}", dir.display());
         let (file, draft, to, host) =
-            (file.clone(), draft.clone(), store.watched(), dirs.host.clone());
+            (file.clone(), draft.clone(), Directory(store.watched()), dirs.host.clone());
         let put = dirs.work_on(dir, draft.snapshot.bytes, move || to.put(&file, draft, &host));
         match metered::step(progress, text, &dirs.meter, put).await {
             Ok(manifest) => {

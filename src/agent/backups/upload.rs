@@ -198,7 +198,8 @@ impl Task {
                 let recorded = cluster.backups.deltas.lock();
                 (recorded.until_ms, recorded.revision)
             };
-            let (dirs, now_s) = (checked.1.stores.clone(), cluster.now_ms() / 1000);
+            let (dirs, now_s) = (checked.1.stores.iter(), cluster.now_ms() / 1000);
+            let dirs = Vec::from_iter(dirs.map(|it| it.0.clone()));
             let (step, inventory, has);
             (step, inventory, has, uploader) =
                 Box::pin(run_step(uploader, &mut parts, dirs, now_s, desired.rate)).await?;

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, History, Manifest, Store, V2Facts, Verified, require_free_space};
+use backup::{
+    BackupId, Directory, History, Manifest, Store, V2Facts, Verified, require_free_space,
+};
 use base::{Revision, VerificationLevel};
 use client::KvHash;
 use control::BackupEntry;
@@ -39,7 +41,7 @@ pub(super) enum Copies {
 
 impl Copies {
     /// The object stores to check, and the errors of those that cannot be opened.
-    async fn remote(self, dirs: &BackupDirs) -> (Vec<Store>, Vec<String>) {
+    async fn remote(self, dirs: &BackupDirs) -> (Vec<Directory>, Vec<String>) {
         match self {
             Self::Local => Default::default(),
             Self::All => remote::stores(dirs).await,
@@ -136,7 +138,7 @@ pub(super) async fn verify(
 /// Stores a successful result, unless a scrub has found new damage since the copy was read.
 async fn mark_verified(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     id: BackupId,
     result: Verified,
     known_damage: Option<String>,
@@ -152,7 +154,7 @@ async fn mark_verified(
 /// Stores a failed result, unless the copy was pruned during the verification.
 async fn mark_damaged(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     id: BackupId,
     result: Verified,
 ) -> Result<(), BackupError> {

@@ -73,7 +73,12 @@ impl Store {
     }
 
     /// Stores a copy, and reads it back. `writer` distinguishes the hosts that share a directory.
-    pub fn write_binary(&self, path: &Path, content: Vec<u8>, writer: &str) -> io::Result<()> {
+    pub(crate) fn write_binary(
+        &self,
+        path: &Path,
+        content: Vec<u8>,
+        writer: &str,
+    ) -> io::Result<()> {
         let sha256 = binary_digest(&content);
         let name = name(path, &sha256);
         self.put_file(&name, content, &format!("binary.{writer}.new"))?;

@@ -122,13 +122,13 @@ impl Store {
     ///
     /// # Errors
     /// Also fails if the directory does not exist, because a backup must come first.
-    pub fn add_packed(&self, delta: PackedDelta, host: &str) -> io::Result<()> {
+    pub(crate) fn add_packed(&self, delta: PackedDelta, host: &str) -> io::Result<()> {
         self.add_and_list(delta, host, None).map(drop)
     }
 
     /// Like [`Store::add_packed`], and returns all deltas for [`Store::merge_among`]. `listed` is
     /// a current listing of the deltas, if the caller has one.
-    pub fn add_and_list(
+    pub(crate) fn add_and_list(
         &self,
         delta: PackedDelta,
         host: &str,
@@ -195,7 +195,7 @@ impl Store {
     }
 
     /// Removes this host's unfinished deltas after a crash.
-    pub fn clear_deltas(&self, host: &str) -> io::Result<()> {
+    pub(crate) fn clear_deltas(&self, host: &str) -> io::Result<()> {
         let start = format!("{PART}{host}-");
         let items = self.disk.list(self.on_disk()?)?;
         let left = items.into_iter().filter(|item| {
@@ -206,7 +206,13 @@ impl Store {
     }
 
     /// Copies the deltas of `other` that follow the last one here, up to revision `until`.
-    pub fn fill_from(&self, other: &Self, epoch: u64, until: i64, host: &str) -> io::Result<()> {
+    pub(crate) fn fill_from(
+        &self,
+        other: &Self,
+        epoch: u64,
+        until: i64,
+        host: &str,
+    ) -> io::Result<()> {
         let last = self.last_delta(epoch)?.map(|last| last.end.revision);
         for (id, _) in other.deltas()? {
             let is_new = id.end.epoch == epoch && id.end.revision <= until;
@@ -227,7 +233,11 @@ impl Store {
     /// # Errors
     /// A delta is damaged or does not continue the previous one. No revision is lost, but some may
     /// be stored twice.
-    pub fn merge_among(&self, known: &mut BTreeMap<DeltaId, u64>, host: &str) -> io::Result<()> {
+    pub(crate) fn merge_among(
+        &self,
+        known: &mut BTreeMap<DeltaId, u64>,
+        host: &str,
+    ) -> io::Result<()> {
         // Without a key, encrypted deltas cannot be read and must stay encrypted.
         let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
         let mut deltas: Vec<_> =
@@ -273,7 +283,7 @@ impl Store {
 
     /// Renames the deltas between two backups so that they are no longer used. Called when they do
     /// not lead from the first backup to the second.
-    pub fn set_deltas_aside(&self, after: BackupId, until: BackupId) -> io::Result<()> {
+    pub(crate) fn set_deltas_aside(&self, after: BackupId, until: BackupId) -> io::Result<()> {
         let is_wrong = |id: &DeltaId| {
             id.end.epoch == until.epoch
                 && id.after < until.revision

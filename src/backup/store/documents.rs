@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// Stores a backup's verification result.
-    pub fn note_verified(&self, id: BackupId, verified: &Verified) -> io::Result<()> {
+    pub(crate) fn note_verified(&self, id: BackupId, verified: &Verified) -> io::Result<()> {
         self.write(id, VERIFIED, verified)
     }
 }

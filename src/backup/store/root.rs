@@ -78,7 +78,7 @@ impl Store {
     ///
     /// # Errors
     /// Also if it has disappeared.
-    pub fn create(&self) -> io::Result<()> {
+    pub(crate) fn create(&self) -> io::Result<()> {
         if !self.exists()? {
             self.disk.create_dir_all(&self.dir)?;
             self.root.was_seen.store(true, Ordering::Relaxed);

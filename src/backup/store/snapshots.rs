@@ -29,7 +29,7 @@ impl Store {
     /// Compresses a snapshot file into the directory, reads it back and writes its manifest.
     /// `draft` is the manifest without the details of the stored file. `host` distinguishes the
     /// temporary files of several writers. After an error, the backup does not exist.
-    pub fn put(&self, snapshot: &Path, draft: Manifest, host: &str) -> io::Result<Manifest> {
+    pub(crate) fn put(&self, snapshot: &Path, draft: Manifest, host: &str) -> io::Result<Manifest> {
         let part = self.begin(draft.id, host)?;
         let packed = || -> io::Result<Manifest> {
             let from = Sequential::new(self.disk.open(snapshot, Open::Read)?);
@@ -69,7 +69,7 @@ impl Store {
 
     /// Returns the temporary path for a new backup, after removing this host's earlier unfinished
     /// files.
-    pub fn begin(&self, id: BackupId, host: &str) -> io::Result<PathBuf> {
+    pub(crate) fn begin(&self, id: BackupId, host: &str) -> io::Result<PathBuf> {
         self.create()?;
         let own = format!("{PART}{host}");
         for name in self.names()?.into_keys().filter(|name| name.ends_with(&own)) {
@@ -80,7 +80,7 @@ impl Store {
 
     /// Renames a complete temporary file and writes its manifest. After an error, the backup does
     /// not exist.
-    pub fn finish(&self, part: &Path, manifest: &Manifest) -> io::Result<()> {
+    pub(crate) fn finish(&self, part: &Path, manifest: &Manifest) -> io::Result<()> {
         self.disk.rename(part, &self.path(&manifest.file_name())?)?;
         self.publish(manifest)
     }
@@ -142,7 +142,7 @@ impl Store {
     }
 
     /// Removes files that a crash left behind while a backup was being written or deleted.
-    pub fn clear(&self) -> io::Result<()> {
+    pub(crate) fn clear(&self) -> io::Result<()> {
         self.clear_among(&self.names()?)
     }
 

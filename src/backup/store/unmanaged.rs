@@ -10,7 +10,7 @@ const ACCEPTED: &str = ".accepted";
 
 impl Store {
     /// Stores an encrypted archive. It must precede the manifest.
-    pub fn put_included(&self, id: BackupId, archive: &[u8]) -> io::Result<()> {
+    pub(crate) fn put_included(&self, id: BackupId, archive: &[u8]) -> io::Result<()> {
         self.write_once(&format!("{id}{INCLUDED}"), archive)
     }
 
@@ -23,7 +23,7 @@ impl Store {
     }
 
     /// Accepts the state in a backup. The record outlives that backup.
-    pub fn accept(&self, id: BackupId) -> io::Result<()> {
+    pub(crate) fn accept(&self, id: BackupId) -> io::Result<()> {
         self.write_once(&format!("{id}{ACCEPTED}"), b"{\"version\": 1}\n")
     }
 

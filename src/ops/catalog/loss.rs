@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, fmt};
 
-use backup::{BackupId, Catalog, EpochCause, Manifest};
+use backup::{BackupId, Catalog, Directory, EpochCause, Manifest};
 use base::layout::printable;
 
 use super::{
@@ -154,7 +154,7 @@ pub(crate) fn accept(catalog: &Catalog, id: BackupId) -> Result<(), Failure> {
         );
         return Err(Failure::new(USAGE, text));
     };
-    source.store.accept(id).map_err(|error| {
+    Directory(source.store.clone()).accept(id).map_err(|error| {
         let dir = source.store.dir().display();
         Failure::failed(format!(
             "cannot record the acceptance in {dir}: {error}. It needs write access"

@@ -9,8 +9,8 @@ use std::{
 };
 
 use backup::{
-    Base, Catalog, Deletion, FileId, History, LiveKeys, PendingDelta, Position, Reason, Scratch,
-    Store, UNKNOWN_TTL,
+    Base, Catalog, Deletion, Directory, FileId, History, LiveKeys, PendingDelta, Position, Reason,
+    Scratch, Store, UNKNOWN_TTL,
 };
 use base::{ClusterId, ErrorChain, v2::V2Keys};
 use disk::{Disk, DiskFile, DiskLock, Open};
@@ -68,12 +68,12 @@ impl MigrationState {
 pub(super) struct Workspace {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    deltas: Store,
+    deltas: Directory,
 }
 
 impl Workspace {
     pub(super) fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
-        let deltas = Store::new(disk.clone(), &directory, "source", "deltas");
+        let deltas = Directory(Store::new(disk.clone(), &directory, "source", "deltas"));
         Self { disk, directory, deltas }
     }
 
@@ -140,7 +140,7 @@ impl Workspace {
             let text = format!("another `migrate` is using {directory}. Interrupt it first");
             Failure::new(REFUSED, text).into()
         })?;
-        self.disk.create_dir_all(self.deltas.dir())?;
+        self.deltas.create()?;
         Ok(lock)
     }
 
@@ -188,7 +188,7 @@ impl Workspace {
         let (disk, file, part) = (&*self.disk, self.copy(), self.directory.join(PART));
         drop(self.begin()?);
         backup::require_free_space(disk, &self.directory, self.copy_bytes()?)?;
-        let deltas = backup::ListedLocation::with_backups(self.deltas.clone(), Vec::new())?;
+        let deltas = backup::ListedLocation::list(self.deltas.0.clone())?;
         let base = Base { file: &file, epoch: EPOCH, position };
         let catalog = Catalog::new(vec![deltas]);
         catalog.advance_with_leases(disk, base, until, History::Dropped, Some(leases), &part)?;

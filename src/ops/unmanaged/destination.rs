@@ -6,7 +6,8 @@ use std::{
 };
 
 use backup::{
-    Backup, BackupId, Deletion, FileId, Keyring, Manifest, Reason, Store, Uploader, Verified,
+    Backup, BackupId, Deletion, Directory, FileId, Keyring, Manifest, Reason, Store, Uploader,
+    Verified,
 };
 use bucket::StoreError;
 use disk::{Disk, DiskLock};
@@ -79,7 +80,7 @@ fn uuid_of_job(job: &str) -> uuid::Uuid {
 
 /// A writer's subdirectory. Calls to an object store are retried.
 pub(super) struct Destination<'a> {
-    pub(super) store: Store,
+    pub(super) store: Directory,
     /// The number of other writers' subdirectories with the same cluster name.
     pub(super) siblings: usize,
     writer: &'a WriterState,
@@ -128,7 +129,7 @@ impl<'a> Destination<'a> {
         }
         let siblings = found.iter().filter(|it| it.is_named(name) && !it.is_of(name, uuid)).count();
         Ok(Self {
-            store: store.with_keyring(keyring).with_meter(meter),
+            store: Directory(store.with_keyring(keyring).with_meter(meter)),
             siblings,
             writer,
             runner,
@@ -185,7 +186,7 @@ impl<'a> Destination<'a> {
         )
         .with_keyring(store.keyring().clone())
         .with_meter(&environment.meter);
-        let local = if store.is_local() { store } else { &staging };
+        let local = if store.is_local() { store } else { &Directory(staging) };
         // This removes the files of an earlier attempt, before the space check.
         local.begin(id, name)?;
         if store.is_local() {
@@ -196,8 +197,9 @@ impl<'a> Destination<'a> {
         }
         local.put(snapshot, draft, name)?;
         if !store.is_local() {
-            let mut uploader = Uploader::new(store.clone(), None, checkpoint.clone());
-            while retries.run(|| uploader.step(std::slice::from_ref(local), id.at_s))?.has_more {}
+            let mut uploader = Uploader::new(store.0.clone(), None, checkpoint.clone());
+            while retries.run(|| uploader.step(std::slice::from_ref(&local.0), id.at_s))?.has_more {
+            }
         }
         retries.run(|| {
             let missing =

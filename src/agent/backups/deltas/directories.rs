@@ -2,7 +2,7 @@
 
 use std::io;
 
-use backup::{BackupId, Manifest, PackedDelta, Position, Store, WatchedDisk};
+use backup::{BackupId, Directory, Manifest, PackedDelta, Position, WatchedDisk};
 use futures::future::join_all;
 
 use crate::backups::{
@@ -32,7 +32,7 @@ pub(super) async fn coverage_of_each(
     detail: Detail,
 ) -> Vec<Result<Option<Coverage>, BackupError>> {
     let listings = dirs.stores.iter().map(|store| {
-        let (listed, cluster) = (store.clone(), dirs.cluster.clone());
+        let (listed, cluster) = (store.0.clone(), dirs.cluster.clone());
         dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
             let (deltas, backups) = match cluster
@@ -95,7 +95,12 @@ pub(super) async fn even_out(dirs: &BackupDirs, epoch: u64) {
 
 /// Copies deltas up to revision `until` from the other directories. The work counts against the
 /// source directory's thread limit, in case that one hangs.
-async fn fill(dirs: &BackupDirs, store: &Store, epoch: u64, until: i64) -> Result<(), BackupError> {
+async fn fill(
+    dirs: &BackupDirs,
+    store: &Directory,
+    epoch: u64,
+    until: i64,
+) -> Result<(), BackupError> {
     for other in dirs.stores.iter().filter(|it| it.dir() != store.dir()) {
         let (from, to, host) = (other.clone(), store.clone(), dirs.host.clone());
         let filled = dirs.work(other.dir(), move || to.fill_from(&from, epoch, until, &host));
@@ -105,7 +110,7 @@ async fn fill(dirs: &BackupDirs, store: &Store, epoch: u64, until: i64) -> Resul
 }
 
 /// Adds a delta to a directory, after any earlier deltas that it lacks.
-async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<(), BackupError> {
+async fn add(dirs: &BackupDirs, store: &Directory, delta: &PackedDelta) -> Result<(), BackupError> {
     let (owned, epoch, before) = (store.clone(), delta.id().end.epoch, delta.id().after);
     if dirs.stores.len() > 1
         && dirs.work(store.dir(), move || owned.lacks_deltas(epoch, before)).await?
@@ -117,7 +122,7 @@ async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<()
     let summaries = dirs.cluster.backups.summaries.clone();
     let clock = dirs.cluster.host.settings.clock.clone();
     let work = move || {
-        if !disk.exists(to.dir())? {
+        if !to.exists()? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         WatchedDisk::new(disk, budget.for_recording()).left_after(to.dir(), new.bytes())?;

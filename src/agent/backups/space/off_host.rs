@@ -25,7 +25,8 @@ impl OffHost {
     /// Lists the object stores and these directories. A destination that fails holds nothing.
     pub(super) async fn list(dirs: &BackupDirs, directories: &[Store]) -> Self {
         let mut found = Self { buckets: dirs.spec.stores.len(), ..Self::default() };
-        for store in directories.iter().chain(&remote::stores(dirs).await.0) {
+        let (buckets, _) = remote::stores(dirs).await;
+        for store in directories.iter().chain(buckets.iter().map(|it| &it.0)) {
             let listed = store.clone();
             match dirs.work(store.dir(), move || ListedLocation::list(listed)).await {
                 Ok(listing) => found.listings.push(listing),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use backup::{
-    Deletion, DeltaId, FileId, ListedLocation, Reason, Revisions,
+    Deletion, DeltaId, Directory, FileId, ListedLocation, Reason, Revisions,
     budget::{Cost, Item, Part, Point},
     expiring,
 };
@@ -46,7 +46,8 @@ pub(super) async fn remove(
             let is_copy = point.cost(part) == Cost::Copy;
             let reason = if is_copy { Reason::HeldOffHost } else { Reason::Space };
             let files = point.files(part).into_iter().map(|file| Deletion { file, reason });
-            let (from, files, verifies) = (store.clone(), Vec::from_iter(files), dirs.spec.verify);
+            let (from, files, verifies) =
+                (Directory(store.clone()), Vec::from_iter(files), dirs.spec.verify);
             let work = move || from.delete(&files, verifies, drop);
             result = dirs.work(store.dir(), work).await;
             if result.is_err() {

@@ -67,7 +67,7 @@ pub(super) async fn volumes(dirs: &BackupDirs) -> Vec<Volume> {
             Ok((own, Volume { path, stores, free, database, is_on_host, has_scratch }))
         });
         if let Ok((device, volume)) = measured.await {
-            found.entry(device).or_insert(volume).stores.push(store.clone());
+            found.entry(device).or_insert(volume).stores.push(store.0.clone());
         }
     }
     found.into_values().collect()
