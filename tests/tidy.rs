@@ -492,6 +492,23 @@ fn banned_jargon_is_not_used() {
     none(&faults);
 }
 
+/// A directory that is created elsewhere may replace one whose disk is not mounted.
+#[test]
+fn backup_directories_are_created_by_their_owner() {
+    let owners = ["src/backup/store/root.rs", "src/backup/scratch.rs", "src/backup/free_space.rs"];
+    let mut faults = Vec::new();
+    for path in ["src/backup", "src/agent/backups"].iter().flat_map(|dir| files(dir, ".rs")) {
+        let name = short(&path);
+        let is_test = ["/tests", "fixture", "fuzz"].iter().any(|it| name.contains(it));
+        let text = read(&path);
+        let product = text.split("\nmod tests {").next().unwrap_or_default();
+        if !is_test && !owners.contains(&&*name) && product.contains("create_dir") {
+            faults.push(format!("{name}: use `Directory::create` or `Scratch::choose`"));
+        }
+    }
+    none(&faults);
+}
+
 #[test]
 fn files_stay_short() {
     let mut faults = Vec::new();
