@@ -116,17 +116,18 @@ impl ListedLocation {
         if gone.is_empty() {
             return None;
         }
+        let held = self.restorable_with(current.clone());
+        if Revisions::without(&self.restorable_with(earlier.clone()), &held).is_empty() {
+            return None;
+        }
         let (mut all, lacking) =
             (current.without(|it| gone.contains(&it)), earlier.without(|it| !gone.contains(&it)));
         all.backups.extend(lacking.backups);
         all.deltas.extend(lacking.deltas);
         all.deltas.sort_unstable();
-        // A backup may have been pruned before the deltas arrived for which it would have been kept.
-        let before_deltas = Inventory { deltas: earlier.deltas.clone(), ..all.clone() };
-        let expired = rules.iter().flat_map(|it| [(&all, it), (&before_deltas, it)]);
-        let expired = BTreeSet::from_iter(expired.flat_map(|it| expiring(it.0, it.1, now_s)));
+        let expired = possibly_pruned(&all, earlier, rules, now_s);
         let owed = self.restorable_with(earlier.without(|it| expired.contains(&it)));
-        let revisions = Revisions::without(&owed, &self.restorable_with(current.clone()));
+        let revisions = Revisions::without(&owed, &held);
         if revisions.is_empty() {
             return None;
         }
@@ -153,6 +154,35 @@ impl ListedLocation {
     pub fn restorable_with(&self, inventory: Inventory) -> Vec<Revisions> {
         Revisions::restorable(&Catalog::new(vec![Self { store: self.store.clone(), inventory }]))
     }
+}
+
+/// The files that the rules may have deleted at any moment since `earlier`. `all` has the files of
+/// both listings.
+fn possibly_pruned(
+    all: &Inventory,
+    earlier: &Inventory,
+    rules: &[BackupSpec],
+    now_s: u64,
+) -> BTreeSet<FileId> {
+    // A backup is pruned before the deltas arrive for which it would have been kept.
+    let before_deltas = Inventory { deltas: earlier.deltas.clone(), ..all.clone() };
+    // Until a new backup is verified, its predecessor takes space and can displace deltas.
+    let mut before_verification = all.clone();
+    for backup in &mut before_verification.backups {
+        let known = earlier.backups.iter().find(|it| it.id == backup.id);
+        backup.verified = known.and_then(|it| it.verified.clone());
+    }
+    // A backup that neither listing has may have taken space too.
+    let largest = all.backups.iter().filter_map(|it| Some(it.whole()?.stored.bytes)).max();
+    let mut pruned = BTreeSet::new();
+    for mut rules in rules.iter().cloned() {
+        rules.keep.max_bytes =
+            rules.keep.max_bytes.map(|it| it.saturating_sub(largest.unwrap_or(0)));
+        for files in [all, &before_deltas, &before_verification] {
+            pruned.extend(expiring(files, &rules, now_s));
+        }
+    }
+    pruned
 }
 
 #[cfg(test)]
@@ -212,6 +242,22 @@ mod tests {
         store.prune(&short, now_s, drop).unwrap();
         assert!(loss(&store, &earlier, &[rules("")], 100).is_some());
         assert_eq!(loss(&store, &earlier, &[short, rules("")], now_s), None);
+    }
+
+    #[test]
+    fn deltas_that_a_size_limit_displaced_before_a_verification_are_no_loss() {
+        let (store, mut earlier) = listed();
+        let mut new = earlier.backups[0].clone();
+        new.id.revision = 13;
+        new.manifest.as_mut().unwrap().id = new.id;
+        let mut rules = rules("keep-last = 1");
+        rules.keep.max_bytes = Some(earlier.stored_bytes());
+        earlier.backups.insert(0, crate::Backup { verified: None, ..new.clone() });
+        let pruned = expiring(&earlier, &rules, 100);
+        let mut inventory = earlier.without(|it| pruned.contains(&it));
+        inventory.backups[0] = new;
+        assert!(inventory.deltas.len() < earlier.deltas.len());
+        assert_eq!(ListedLocation { store, inventory }.lost_since(&earlier, &[rules], 100), None);
     }
 
     #[test]
