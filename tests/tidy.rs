@@ -3,6 +3,8 @@
 
 #[path = "tidy/manual.rs"]
 mod manual;
+#[path = "tidy/owners.rs"]
+mod owners;
 #[path = "tidy/wording.rs"]
 mod wording;
 
@@ -24,6 +26,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("state", &["base", "wire", "backend"]),
     ("consensus", &["base", "wire", "wal"]),
     ("lineage", &["base"]),
+    ("verdict", &["base"]),
     ("records", &["base", "disk", "lineage"]),
     ("port", &["base", "tls", "wire"]),
     ("peer", &["base", "disk", "tls", "wire", "bolt", "port"]),
@@ -49,12 +52,12 @@ const LAYERS: &[(&str, &[&str])] = &[
             "datadir",
         ],
     ),
-    ("client", &["base", "tls", "wire"]),
+    ("client", &["base", "tls", "wire", "verdict"]),
     // It can add voters, so no crate of the manager may import it (R6).
     ("ctl", &["base", "disk", "tls", "wire", "wal", "bolt"]),
     ("spec", &["base", "disk", "lineage"]),
     ("bucket", &["disk", "spec"]),
-    ("backup", &["base", "disk", "bolt", "wire", "spec", "bucket"]),
+    ("backup", &["base", "disk", "bolt", "wire", "verdict", "spec", "bucket"]),
     ("plan", &["base", "lineage", "spec"]),
     ("supervise", &["base", "disk", "spec"]),
     ("control", &["base", "disk", "wire", "wal", "consensus", "lineage", "spec"]),
@@ -66,6 +69,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "tls",
             "wire",
             "wal",
+            "verdict",
             "lineage",
             "records",
             "client",
@@ -82,6 +86,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "disk",
             "tls",
             "wire",
+            "verdict",
             "lineage",
             "client",
             "spec",
@@ -101,6 +106,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "disk",
             "tls",
             "wire",
+            "verdict",
             "lineage",
             "client",
             "spec",
@@ -148,6 +154,10 @@ const PURE: &[(&str, &[&str])] = &[
     (
         "src/plan",
         &["tokio", "client::", "std::net", "SystemTime", "Instant", "rand::", "std::fs", "HashMap"],
+    ),
+    (
+        "src/verdict",
+        &["tokio", "std::net", "SystemTime", "Instant", "rand::", "std::fs", "HashMap"],
     ),
     ("src/spec", &["tokio", "Instant", "rand::", "HashMap"]),
 ];

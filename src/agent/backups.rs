@@ -85,6 +85,7 @@ pub use stage::staged_number;
 pub(crate) use stage::{remove_built, reserve_built, stage, watched_disk};
 pub(crate) use take::BackupKind;
 pub(crate) use upload::Uploads;
+pub use verify::observed;
 
 /// The interval between rounds of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

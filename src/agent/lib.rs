@@ -68,7 +68,7 @@ pub use backups::{
     catalog::{AgentFiles, for_summary, has_unreadable},
     damage::suspects,
     notes::{earlier_backups, v2_warning},
-    staged_number,
+    observed, staged_number,
     v2_keys::read_v2_keys,
 };
 pub use certificates::refusal::CERTIFICATE_REVOKED;

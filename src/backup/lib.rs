@@ -85,7 +85,7 @@ pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl, set_unknown_ttls};
 pub use live_keys::{KeyDigest, LiveKeys};
 pub use log_tail::{Chain, LogTail};
 pub use loss::{Loss, Revisions, some_of};
-pub use manifest::{Content, KeysHash, Manifest, UnmanagedCluster, Verified};
+pub use manifest::{Content, Manifest, UnmanagedCluster, Verified};
 pub use meter::Meter;
 pub use packed_delta::PackedDelta;
 pub use polled::PolledDirectory;

@@ -3,6 +3,7 @@
 
 use base::{ClusterId, VerificationLevel};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use verdict::{Confirmed, Doubt, Expected, KeysHash, Pass};
 
 use crate::{
     delta::Position,
@@ -101,6 +102,17 @@ impl Manifest {
         format!("{}{PACKED}{age}", self.id)
     }
 
+    /// What a member restored from exactly this snapshot must hold.
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected { keys: self.keys, hash: self.hash, ..self.facts.expected() }
+    }
+
+    /// Whether the backup may be verified. `is_divergent` describes its source today.
+    pub fn confirmed(&self, is_divergent: bool) -> Result<Confirmed, Doubt> {
+        verdict::confirmed(self.confirmed_by.as_deref(), is_divergent)
+    }
+
     /// The position that deltas continue from; `None` for a backup of a build without deltas.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
@@ -126,15 +138,6 @@ fn read_schema<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Err
     }
 }
 
-/// A key space hash, as returned by etcd's `HashKV`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeysHash {
-    /// CRC-32C.
-    pub hash: u32,
-    /// The compaction revision. Hashes are comparable only if this is equal.
-    pub compact_revision: i64,
-}
-
 /// Length and digest of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
@@ -145,6 +148,7 @@ pub struct Content {
 
 /// The result of a test restore. The backup passed unless `fault` is set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Verified {
     /// Always 1.
     pub schema: u32,
@@ -162,16 +166,27 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// The result for a backup that passed.
+    /// The result for a backup that has just passed.
     #[must_use]
-    pub const fn new(at_ms: u64) -> Self {
-        Self {
-            schema: SCHEMA,
-            at_ms,
-            fault: None,
-            differs_from_cluster: false,
-            level: VerificationLevel::Unknown,
-        }
+    pub const fn passed(at_ms: u64, _source: Confirmed, pass: Pass) -> Self {
+        Self::recorded(at_ms, pass.level())
+    }
+
+    /// A result that is already on record: in the control log, or next to another copy.
+    #[must_use]
+    pub const fn recorded(at_ms: u64, level: VerificationLevel) -> Self {
+        Self { schema: SCHEMA, at_ms, fault: None, differs_from_cluster: false, level }
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn new(at_ms: u64) -> Self {
+        Self::recorded(at_ms, VerificationLevel::Unknown)
+    }
+
+    /// The result for an intact snapshot that does not match what the cluster reported.
+    #[must_use]
+    pub fn differs(at_ms: u64, fault: String) -> Self {
+        Self { differs_from_cluster: true, ..Self::damaged(at_ms, fault) }
     }
 
     /// The result for a damaged copy.
@@ -233,7 +248,6 @@ mod tests {
             let result: Verified = serde_json::from_value(stored).unwrap();
             assert_eq!((result.is_inconclusive(), result.is_mismatch()), expected, "{fault}");
         }
-        let coded = Verified { differs_from_cluster: true, ..Verified::damaged(5, "any".into()) };
-        assert!(coded.is_mismatch());
+        assert!(Verified::differs(5, "any".into()).is_mismatch());
     }
 }

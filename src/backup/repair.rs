@@ -159,7 +159,7 @@ impl Refill<'_> {
             let may_spread = self.target.store.accepts_copy(route.manifest)
                 || own.backups.iter().any(|backup| backup.id == id);
             if may_spread && all.iter().all(|backup| backup.id != id) {
-                let verified = route.is_verified.then(|| Verified::new(0));
+                let verified = route.is_verified.then(|| Verified::recorded(0, Default::default()));
                 all.push(Backup { verified, ..Backup::unverified(route.manifest.clone()) });
                 missing.insert(id);
             }

@@ -10,6 +10,7 @@ use std::{
 use base::{ErrorChain, Revision, hex};
 use disk::{Disk, DiskFile, Open};
 use serde::{Deserialize, Serialize};
+use verdict::{Expected, V2Content};
 
 use crate::{
     delta::Position,
@@ -48,6 +49,20 @@ pub struct SnapshotFacts {
     /// The content of API v2, if there is any. Deltas do not record changes to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub v2: Option<V2Facts>,
+}
+
+impl SnapshotFacts {
+    /// What a member restored from exactly this snapshot must hold, as far as the file tells.
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected {
+            revision: self.revision,
+            key_rows: Some(self.rows),
+            leases: Some(self.leases),
+            v2: Some(V2Content(self.v2.map(|it| it.hash))),
+            ..Expected::default()
+        }
+    }
 }
 
 /// Checks a snapshot file's checksum, pages and rows, and summarises it.

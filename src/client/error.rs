@@ -81,6 +81,9 @@ pub enum ClientError {
         /// `None` if the user comes from the client certificate.
         user: Option<String>,
     },
+    /// A balancer has passed the call to another member than the intended one.
+    #[error("another member answered at this URL")]
+    OtherMember,
     /// The response lacks a required field.
     #[error("{call} at {endpoint}: the response has no valid {field}")]
     Malformed { call: &'static str, endpoint: String, field: &'static str },
@@ -110,7 +113,7 @@ impl ClientError {
             | Self::Password { .. }
             | Self::NotRoot { .. }
             | Self::Malformed { .. } => Advice::Correct,
-            Self::Unreachable { .. } => Advice::Retry,
+            Self::Unreachable { .. } | Self::OtherMember => Advice::Retry,
             Self::Deadline { .. } | Self::Lost { .. } => Advice::Observe,
             Self::Refused { code, message, .. } => advice_on_refusal(*code, message),
         }

@@ -5,9 +5,9 @@ mod status;
 use base::{ClusterId, Index, MemberId, Revision, Term};
 use tonic::Streaming;
 use wire::etcdserverpb::{
-    self, AlarmRequest, AlarmType, DowngradeRequest, HashKvRequest, MemberAddRequest,
-    MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, SnapshotRequest, SnapshotResponse, alarm_request::AlarmAction,
+    self, AlarmRequest, AlarmType, DowngradeRequest, MemberAddRequest, MemberListRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
+    SnapshotRequest, SnapshotResponse, alarm_request::AlarmAction,
     downgrade_request::DowngradeAction,
 };
 
@@ -64,17 +64,6 @@ pub struct Member {
 pub struct Alarm {
     pub member: MemberId,
     pub kind: AlarmType,
-}
-
-/// Hash of the key space at a revision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KvHash {
-    /// CRC-32C.
-    pub hash: u32,
-    /// Compaction revision; -1 if never compacted.
-    pub compact_revision: i64,
-    /// The member's revision when it answered.
-    pub current: Revision,
 }
 
 impl Client {
@@ -246,19 +235,6 @@ impl Client {
         let call =
             |to: Connection| async move { to.maintenance().snapshot(SnapshotRequest {}).await };
         Ok(self.call("snapshot", call).await?.0)
-    }
-
-    /// Returns the hash of the key space at `revision`, or at the current revision if it is 0.
-    pub async fn hash_kv(&self, revision: Revision) -> Result<KvHash, ClientError> {
-        let request = HashKvRequest { revision: revision.get() };
-        let answer =
-            self.call("hash kv", |to| async move { to.maintenance().hash_kv(request).await });
-        let answer = answer.await?.0;
-        Ok(KvHash {
-            hash: answer.hash,
-            compact_revision: answer.compact_revision,
-            current: answer.header.map_or(0, |header| header.revision).into(),
-        })
     }
 }
 

@@ -88,10 +88,10 @@ pub use recovery::rebuild::{
     ImageFacts, LogImage, PREPARATION_LEASE, Salvager, SeedLog, blueprint, cancel_preparation,
     image_chunks, prepare, recovery_token, run_preparations,
 };
+pub use recovery::scratch_member::Restored;
 pub use recovery::scratch_member::backups::{
     ExpectedState, OwnServerError, SNAPSHOT_LOG, try_backup, try_own_server, try_snapshot,
 };
-pub use recovery::scratch_member::{Restored, StoreFacts};
 pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_request,
 };

@@ -8,11 +8,11 @@ use std::{
 };
 
 use agent::rebuild_check::{self, Missing};
-use backup::{BackupId, Catalog, Keyring, Manifest, Packing, RebuildKit, V2Facts};
+use backup::{BackupId, Catalog, Keyring, Packing, RebuildKit};
 use base::{Revision, VerificationLevel};
-use host::Restored;
 use serde::Serialize;
 use spec::Binary;
+use verdict::{NotPassed, Observed};
 
 use crate::{
     ca_archive::CaArchive,
@@ -144,14 +144,11 @@ fn test_file(
         error.into()
     })?;
     require_space(content.bytes, scratch, environment)?;
-    let Restored { store, keys, .. } = test_restore(&file, facts.revision, scratch, environment)?;
-    let (keys, _) =
-        keys.map_err(|error| Failure::failed(format!("cannot read the restored keys: {error}")))?;
-    if (store.revision, store.leases) != (facts.revision, facts.leases) {
-        return Err(Failure::failed("the restored revision or leases differ from the file's"));
-    }
-    let verification_level = VerificationLevel::Checksums;
-    Ok(SnapshotReport { revision: facts.revision, keys, leases: facts.leases, verification_level })
+    let observed = test_restore(&file, facts.revision, scratch, environment)?;
+    let pass = verdict::restored(&facts.expected(), &observed)
+        .map_err(|verdict| Failure::failed(format!("the test restore failed: {verdict}")))?;
+    let (revision, keys, leases) = (facts.revision, pass.keys(), facts.leases);
+    Ok(SnapshotReport { revision, keys, leases, verification_level: pass.level() })
 }
 
 fn run(
@@ -289,8 +286,18 @@ fn restore(
     warnings.extend(point.note);
     warnings
         .extend(fault_lines(catalog).iter().map(|it| format!("used other files because of {it}")));
-    let restored = test_restore(&snapshot, id.revision, scratch, environment)?;
-    let (backup_keys, hash_compared) = compare(manifest, revision, restored)?;
+    let observed = test_restore(&snapshot, id.revision, scratch, environment)?;
+    let expected = manifest.expected();
+    let expected = if revision > id.revision { expected.replayed_to(revision) } else { expected };
+    let pass = verdict::restored(&expected, &observed).map_err(|verdict| {
+        Failure::failed(match verdict {
+            NotPassed::Differs(difference) => format!(
+                "backup {id} does not restore: {difference}. Run `etcd-manager backup create`"
+            ),
+            NotPassed::NotTested(_) => format!("could not test backup {id}: {verdict}"),
+        })
+    })?;
+    let (backup_keys, hash_compared) = (pass.keys(), pass.has_compared_hash());
     if !hash_compared {
         warnings.push(format!("backup {id} has no hash that its keys can be compared with"));
     }
@@ -328,7 +335,7 @@ pub(crate) fn test_restore(
     revision: i64,
     scratch: &Path,
     environment: &Environment,
-) -> Result<Restored, Failure> {
+) -> Result<Observed, Failure> {
     let program = Binary::InTree.resolve(&environment.manager);
     if !program.is_file() {
         let program = program.display();
@@ -337,6 +344,7 @@ pub(crate) fn test_restore(
         )));
     }
     host::try_snapshot(&program, snapshot, scratch, Revision::from(revision))
+        .map(agent::observed)
         .map_err(|error| member_failure(&error, scratch, environment))
 }
 
@@ -356,31 +364,6 @@ fn member_failure(error: &io::Error, scratch: &Path, environment: &Environment) 
     let log = String::from_utf8_lossy(&log);
     let last = log.lines().next_back().map(|line| format!(", which ended with: {line}"));
     Failure::failed(format!("the test restore failed: {error}{}", last.unwrap_or_default()))
-}
-
-/// Returns the backup's number of keys, and whether their hash was compared.
-pub(crate) fn compare(
-    manifest: &Manifest,
-    revision: i64,
-    restored: Restored,
-) -> Result<(u64, bool), Failure> {
-    let unreadable = |error| Failure::failed(format!("cannot read the restored keys: {error}"));
-    let (keys, hash) = restored.keys.map_err(unreadable)?;
-    let expected = manifest.hash.filter(|it| it.compact_revision == hash.compact_revision);
-    let v2 = V2Facts::of(&restored.v2).map(|it| it.hash);
-    let checks = [
-        ("revision", restored.store.revision == revision),
-        ("number of keys", manifest.keys.is_none_or(|it| it == keys)),
-        ("hash of the keys", expected.is_none_or(|it| it.hash == hash.hash)),
-        ("API v2 content", v2 == manifest.facts.v2.map(|it| it.hash)),
-    ];
-    if let Some((what, _)) = checks.into_iter().find(|(_, matches)| !matches) {
-        return Err(Failure::failed(format!(
-            "backup {} does not restore: its {what} differs from the cluster's. Run `etcd-manager backup create`",
-            manifest.id
-        )));
-    }
-    Ok((keys, expected.is_some()))
 }
 
 /// Checks the times of the restored state and of the kit.

@@ -14,6 +14,7 @@ use base::ErrorChain;
 pub use rescue::Verdict;
 use rescue::{Doubt, Report, RescueError, Uncertainty, Workspace};
 use serde::Serialize;
+use verdict::{Expected, NotPassed};
 
 use crate::{
     catalog::history::REVISION_BUMP,
@@ -156,18 +157,17 @@ fn test(
     backup::require_free_space(&*environment.disk, scratch, bytes).map_err(|error| {
         Failure::failed(format!("cannot test the snapshot: {error}. Free some space, or choose another directory with --to"))
     })?;
-    let restored = drill::test_restore(snapshot, report.revision, scratch, environment)?;
-    let keys = restored
-        .keys
-        .map_err(|it| Failure::failed(format!("cannot read the restored keys: {it}")))?
-        .0;
-    if (keys, restored.store.revision) == (report.keys, report.revision) {
-        return Ok(());
-    }
-    Err(Failure::failed(format!(
-        "the test restore has {keys} keys at revision {}, not {} at {}, so no file was written. Keep the sources, and report this as a bug",
-        restored.store.revision, report.keys, report.revision
-    )))
+    let observed = drill::test_restore(snapshot, report.revision, scratch, environment)?;
+    let expected =
+        Expected { revision: report.revision, keys: Some(report.keys), ..Expected::default() };
+    verdict::restored(&expected, &observed).map(drop).map_err(|verdict| {
+        Failure::failed(match verdict {
+            NotPassed::Differs(difference) => format!(
+                "the test restore differs from the rescued data, so no file was written: {difference}. Keep the sources, and report this as a bug"
+            ),
+            NotPassed::NotTested(_) => verdict.to_string(),
+        })
+    })
 }
 
 fn failure(error: &RescueError, request: &RescueRequest) -> Failure {

@@ -1,8 +1,7 @@
 //! Decides the next steps for a cluster. [`plan()`] takes a goal, the spec, an [`Observation`] of
 //! the nodes and the recorded [`History`], and returns a [`Plan`]: ordered steps, and notes on
 //! anything that is refused, blocked or waiting. The agent executes the first step, observes the
-//! cluster again and asks for a new plan. [`render`] formats plans, and [`HashVerdict`] compares the
-//! members' data hashes.
+//! cluster again and asks for a new plan. [`render`] formats plans.
 //!
 //! Planning has four stages. `condition` reduces the facts about each node to a few states, `table`
 //! maps those states to a decision, `goals` and `destroy` order the decisions into steps, and
@@ -16,7 +15,6 @@ mod assessment;
 mod capabilities;
 mod change;
 mod check;
-mod comparison;
 pub mod compat;
 mod condition;
 mod conversion;
@@ -58,7 +56,6 @@ mod tests;
 
 pub use account_change::{AccountChange, KeyRange};
 pub use action::{Action, Note, NoteKind, Plan};
-pub use comparison::{Digest, HashResponse, HashVerdict, Majority};
 pub use downgrade::spec_for_learner;
 pub use instability::Instability;
 pub use observation::{

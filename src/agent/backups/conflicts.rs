@@ -131,7 +131,8 @@ async fn trusted_backup(dirs: &BackupDirs, suspect: BackupId) -> Option<Manifest
         trusted.extend(verified.filter_map(|it| it.whole().cloned()));
     }
     trusted.retain(|it| {
-        it.id >= suspect && it.confirmed_by.as_ref().is_some_and(|nodes| !nodes.is_empty())
+        // The members have disagreed, so a backup that was never compared does not count.
+        it.id >= suspect && it.confirmed(true).is_ok()
     });
     trusted.into_iter().max_by_key(|it| it.id)
 }

@@ -55,10 +55,12 @@ fn copy_verification(store: &Directory, record: &BackupRecord) -> io::Result<()>
     let Some((Ok(id), at_ms)) = record.verified.as_ref().map(|(id, at)| (id.parse(), *at)) else {
         return Ok(());
     };
-    let is_new = |it: Backup| it.verified.is_none() && it.fault.is_none();
+    // Two hosts may take different snapshots with one ID, and only one of them may be confirmed.
+    let is_new = |it: Backup| {
+        it.verified.is_none() && it.whole().is_some_and(|it| it.confirmed(false).is_ok())
+    };
     if store.find(id)?.is_some_and(is_new) {
-        let verified = Verified { level: record.verification_level, ..Verified::new(at_ms) };
-        store.note_verified(id, &verified)?;
+        store.note_verified(id, &Verified::recorded(at_ms, record.verification_level))?;
     }
     Ok(())
 }

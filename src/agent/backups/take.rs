@@ -8,7 +8,7 @@ use std::{
 };
 
 use backup::{
-    BackupId, Content, Directory, KeysHash, Manifest, SnapshotFacts, free_space, read_snapshot,
+    BackupId, Content, Directory, Manifest, SnapshotFacts, free_space, read_snapshot,
     require_free_space, set_v2_keys,
 };
 use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, shown_transfer, v2::V2Keys};
@@ -19,6 +19,7 @@ use futures::{Stream, StreamExt as _, future::join_all, stream};
 use spec::Launch;
 use tokio::time::Instant;
 use tonic::Status;
+use verdict::KeysHash;
 use wire::etcdserverpb::SnapshotResponse;
 
 use super::{
@@ -216,19 +217,18 @@ async fn receive(
         dirs.work_on(&dirs.scratch, reception.bytes, move || read_snapshot(&*disk, &path)).await;
     let (facts, content) =
         read.map_err(|error| error.context("cannot read the received snapshot"))?;
-    let (slow, mut hash) = (client.with_request_timeout(limit), None);
-    let (keys, confirmed) = tokio::join!(
+    let slow = client.with_request_timeout(limit);
+    let (keys, confirmation) = tokio::join!(
         slow.count_keys(Revision::from(facts.revision)),
-        Box::pin(confirm_source(cluster, node, facts.revision, &mut hash))
+        Box::pin(confirm_source(cluster, node, facts.revision))
     );
-    let confirmed_by = confirmed.map_err(BackupError::member)?;
+    let confirmation = confirmation.map_err(BackupError::member)?;
+    // Either may be unavailable, for example after a compaction.
+    let (keys, mut hash) = (keys.ok(), confirmation.hash);
     if hash.is_none() {
-        hash = hash_of(&slow, Revision::from(facts.revision)).await;
+        hash = Box::pin(client.hash_at(facts.revision)).await.ok();
     }
-    let (keys, hash) = match (keys.ok(), hash) {
-        both @ (Some(_), Some(_)) => both,
-        partial => ask_others(cluster, node, facts.revision).await.unwrap_or(partial),
-    };
+    let confirmed_by = confirmation.source.confirmed_by();
     // A member that answers a linearizable read has applied all earlier writes.
     let now = match client.health().await {
         Ok(_) => client.status().await.ok().map(|status| status.revision.get()),
@@ -253,35 +253,6 @@ async fn started<T>(
         BackupError::member(format!("the snapshot did not start within {limit:?}"))
     })?;
     Ok(stream::iter(first).chain(messages))
-}
-
-/// The key count and hash at a revision. Either may be unavailable, for example after a compaction.
-async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) {
-    let revision = Revision::from(revision);
-    let client = client.with_request_timeout(scan_timeout(client).await);
-    let (keys, hash) = tokio::join!(client.count_keys(revision), hash_of(&client, revision));
-    (keys.ok(), hash)
-}
-
-async fn hash_of(client: &Client, revision: Revision) -> Option<KeysHash> {
-    let hash = client.hash_kv(revision).await.ok()?;
-    Some(KeysHash { hash: hash.hash, compact_revision: hash.compact_revision })
-}
-
-/// Asks the other nodes for the key count and hash, in case the sender has left the cluster.
-async fn ask_others(
-    cluster: &Arc<AgentContext>,
-    sender: &str,
-    revision: i64,
-) -> Option<(Option<u64>, Option<KeysHash>)> {
-    let nodes = sources(cluster).await.ok()?;
-    for (_, launch) in nodes.iter().filter(|(node, _)| node != sender) {
-        let Ok(client) = client(cluster, launch) else { continue };
-        if let answer @ (Some(_), Some(_)) = ask(&client, revision).await {
-            return Some(answer);
-        }
-    }
-    None
 }
 
 fn client(cluster: &AgentContext, launch: &Launch) -> Result<Client, BackupError> {

@@ -8,13 +8,13 @@ use std::{
 };
 
 use backup::{
-    BackupId, Directory, History, Manifest, Store, V2Facts, Verified, require_free_space,
+    BackupId, Content, Directory, History, Manifest, Store, V2Facts, Verified, require_free_space,
 };
 use base::{Revision, VerificationLevel};
-use client::KvHash;
 use control::BackupEntry;
 use host::{ExpectedState, Restored};
 use tokio::time::Instant;
+use verdict::{Expected, NotPassed, Observed, V2Content};
 
 use super::{
     POLL_INTERVAL,
@@ -70,9 +70,9 @@ pub(super) async fn verify(
     let _guard = cluster.backups.lock.lock().await;
     let dirs = BackupDirs::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
-    let (mut served, mut damage) = (None, Vec::new());
+    let (mut served, mut damage) = (None::<(Content, Verified)>, Vec::new());
     let (remote, mut faults) = copies.remote(&dirs).await;
-    let (mut level, mut needs_new_backup) = (VerificationLevel::Unknown, false);
+    let mut needs_new_backup = false;
     for store in dirs.stores.iter().chain(&remote) {
         let (dir, owned) = (store.dir(), store.clone());
         let (found, known_damage) = match dirs.work(dir, move || owned.find(id)).await {
@@ -84,35 +84,34 @@ pub(super) async fn verify(
             Err(why) => (Err(Fault::OfHost(why)), None),
         };
         let text = format!("verifying backup {id} in {}", dir.display());
-        let tried = match found {
+        let tried = match (found, &served) {
             // This snapshot has already passed the test restore, so check only the copy's
             // checksums.
-            Ok(manifest) if served.as_ref() == Some(&manifest.snapshot) => {
+            (Ok(manifest), Some((snapshot, result))) if *snapshot == manifest.snapshot => {
                 let (read, bytes) = (store.clone(), manifest.snapshot.bytes);
                 let checked = dirs.work_on(dir, bytes, move || Ok(read.check(&manifest)));
-                classify(metered::step(progress, text, &dirs.meter, checked).await)
+                let checked = metered::step(progress, text, &dirs.meter, checked).await;
+                classify(checked).map(|()| result.clone())
             }
-            Ok(manifest) => {
-                let done = compare(&dirs, store, &manifest, progress);
+            (Ok(manifest), _) => {
+                let done = test(&dirs, store, &manifest, at_ms, progress);
                 let done = metered::step(progress, text, &dirs.meter, done).await;
-                cleared(&dirs, done).await.map(|reached| {
-                    level = reached;
-                    served = Some(manifest.snapshot);
-                })
+                let done = cleared(&dirs, done).await;
+                done.inspect(|result| served = Some((manifest.snapshot, result.clone())))
             }
-            Err(fault) => Err(fault),
+            (Err(fault), _) => Err(fault),
         };
-        let result = Verified { level, ..Verified::new(at_ms) };
         let tried = match tried {
-            Ok(()) => mark_verified(&dirs, store, id, result, known_damage).await,
-            failed => failed,
+            Ok(result) => mark_verified(&dirs, store, id, result, known_damage).await,
+            Err(fault) => Err(fault),
         };
         match tried {
             Ok(()) => {}
             Err(Fault::OfBackup { reason, differs_from_cluster }) => {
                 damage.push(format!("{}: {reason}", dir.display()));
-                let result = Verified { differs_from_cluster, ..Verified::damaged(at_ms, reason) };
-                let noted = mark_damaged(&dirs, store, id, result).await;
+                let failed =
+                    if differs_from_cluster { Verified::differs } else { Verified::damaged };
+                let noted = mark_damaged(&dirs, store, id, failed(at_ms, reason)).await;
                 faults.extend(noted.err().map(|why| format!("{}: {why}", dir.display())));
             }
             Err(Fault::OfHost(fault)) => {
@@ -125,14 +124,14 @@ pub(super) async fn verify(
         let error = Failure::Unrestorable { id, damage }.into();
         return Err(recorded_failure(cluster, Some(id), error).await);
     }
-    if served.is_none() || !faults.is_empty() {
+    let Some((_, Verified { level, .. })) = served.filter(|_| faults.is_empty()) else {
         let why =
             if faults.is_empty() { "this host has no copy of it" } else { &faults.join("; ") };
         return Err(note_inconclusive(cluster, id, why, needs_new_backup).await);
-    }
+    };
     note_verified(cluster, id, level).await?;
     verify_deltas(&dirs, id, progress).await?;
-    Ok(verdict(id, level))
+    Ok(summary(id, level))
 }
 
 /// Stores a successful result, unless a scrub has found new damage since the copy was read.
@@ -173,7 +172,7 @@ async fn recorded_failure(
     error
 }
 
-fn verdict(id: BackupId, level: VerificationLevel) -> String {
+fn summary(id: BackupId, level: VerificationLevel) -> String {
     let checked = if level >= VerificationLevel::Data {
         "a member restored from it has the same keys as the cluster had"
     } else {
@@ -286,7 +285,13 @@ async fn replayed_difference(
 ) -> Result<Option<String>, Fault> {
     unpack(dirs, store, base, next.id.revision).await?;
     let compacted = next.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
-    Ok(difference(next, &serve(dirs, next.id.revision, compacted).await?, false))
+    // Deltas do not lead from one backup's v2 keys to the next one's.
+    let expected = Expected { v2: None, ..next.expected().replayed_to(next.id.revision) };
+    match verdict::restored(&expected, &serve(dirs, next.id.revision, compacted).await?) {
+        Ok(_) => Ok(None),
+        Err(NotPassed::Differs(difference)) => Ok(Some(difference.to_string())),
+        Err(other) => Err(other.into()),
+    }
 }
 
 /// Waits up to `RECORDED_MAX` for the recorder to store a revision.
@@ -316,6 +321,17 @@ impl Fault {
     }
 }
 
+impl From<NotPassed> for Fault {
+    fn from(verdict: NotPassed) -> Self {
+        match verdict {
+            NotPassed::Differs(difference) => {
+                Self::OfBackup { reason: difference.to_string(), differs_from_cluster: true }
+            }
+            NotPassed::NotTested(_) => Self::OfHost(BackupError::member(verdict)),
+        }
+    }
+}
+
 /// Blames invalid data on the backup, and every other error on the host.
 fn classify(read: Result<io::Result<()>, BackupError>) -> Result<(), Fault> {
     read.map_err(Fault::OfHost)?.map_err(|error| match error.kind() {
@@ -324,41 +340,34 @@ fn classify(read: Result<io::Result<()>, BackupError>) -> Result<(), Fault> {
     })
 }
 
-/// Compares a member restored from the backup with its manifest. Returns the level that was reached.
-async fn compare(
+/// Compares a member restored from the backup with its manifest.
+async fn test(
     dirs: &BackupDirs,
     store: &Store,
     manifest: &Manifest,
+    at_ms: u64,
     progress: &ProgressSender,
-) -> Result<VerificationLevel, Fault> {
-    // A test restore only shows that a backup matches its source, which may itself be corrupt.
-    if let Some(doubt) = confirm::doubt(manifest, &dirs.cluster.control.state()) {
-        return Err(Fault::OfHost(Refusal::Unconfirmed(doubt).into()));
-    }
-    unpack(dirs, store, manifest, manifest.facts.revision).await?;
-    let restored = serve(dirs, manifest.facts.revision, NOT_COMPACTED).await?;
-    if let Err(error) = &restored.keys {
-        progress.note(format!("cannot compare the backup's keys: {error}")).await;
-    }
-    if let Some(reason) = difference(manifest, &restored, true) {
-        return Err(Fault::OfBackup { reason, differs_from_cluster: true });
-    }
-    if !restored.keys.is_ok_and(|(_, hash)| is_comparable(manifest, &hash)) {
-        return Ok(VerificationLevel::Checksums);
-    }
+) -> Result<Verified, Fault> {
+    let source = confirm::confirmed(manifest, &dirs.cluster.control.state())
+        .map_err(|doubt| Fault::OfHost(Refusal::Unconfirmed(doubt).into()))?;
     let Manifest { id, facts, keys, .. } = *manifest;
-    let revision = Revision::from(facts.revision);
-    let expected = ExpectedState { revision, keys, auth_enabled: facts.auth_enabled };
-    let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
-    let Err(cause) = host::try_own_server(&dirs.cluster.host, file, dir, expected).await else {
-        return Ok(VerificationLevel::Full);
-    };
-    // The data is intact, so the backup stays eligible for a restore.
-    let warning = format!(
-        "warning: the test of backup {id} with the cluster's server, user and access control failed, so a restore may fail too: {cause}"
-    );
-    progress.note(warning).await;
-    Ok(VerificationLevel::Data)
+    unpack(dirs, store, manifest, facts.revision).await?;
+    let observed = serve(dirs, facts.revision, NOT_COMPACTED).await?;
+    let mut pass = verdict::restored(&manifest.expected(), &observed)?;
+    if pass.has_compared_hash() {
+        let revision = Revision::from(facts.revision);
+        let expected = ExpectedState { revision, keys, auth_enabled: facts.auth_enabled };
+        let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
+        let result = host::try_own_server(&dirs.cluster.host, file, dir, expected).await;
+        pass = pass.with_own_server(&result);
+        if let Err(cause) = result {
+            let warning = format!(
+                "warning: the test of backup {id} with the cluster's server, user and access control failed, so a restore may fail too: {cause}"
+            );
+            progress.note(warning).await;
+        }
+    }
+    Ok(Verified::passed(at_ms, source, pass))
 }
 
 /// Removes the files of a test restore, and returns its result.
@@ -388,101 +397,17 @@ async fn unpack(
 
 /// Restores the unpacked snapshot into a test member. The member's keys are hashed with `compacted`
 /// as the compaction revision.
-async fn serve(dirs: &BackupDirs, revision: i64, compacted: i64) -> Result<Restored, Fault> {
+async fn serve(dirs: &BackupDirs, revision: i64, compacted: i64) -> Result<Observed, Fault> {
     let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
     let revision = Revision::from(revision);
     let restored = host::try_backup(&dirs.cluster.host, file, dir, revision, compacted).await;
     // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.
-    restored.map_err(|error| Fault::OfHost(BackupError::member(error)))
+    restored.map(observed).map_err(|error| Fault::OfHost(BackupError::member(error)))
 }
 
-/// The same keys have different hashes after different compactions.
-fn is_comparable(manifest: &Manifest, hash: &KvHash) -> bool {
-    manifest.hash.is_some_and(|then| then.compact_revision == hash.compact_revision)
-}
-
-/// Describes the first difference between a restored member and the manifest. `is_same` means that
-/// the member was restored from that exact snapshot, so its version and lease counts must match
-/// too.
-fn difference(manifest: &Manifest, restored: &Restored, is_same: bool) -> Option<String> {
-    let (facts, store) = (&manifest.facts, &restored.store);
-    let (keys, hash) = match &restored.keys {
-        Ok((keys, hash)) => (Some(*keys), Some(hash)),
-        Err(_) => (None, None),
-    };
-    let hash = hash.filter(|hash| is_comparable(manifest, hash)).map(|hash| u64::from(hash.hash));
-    let then = manifest.hash.map(|then| u64::from(then.hash));
-    let number = |number: i64| u64::try_from(number).unwrap_or_default();
-    let pairs = [
-        ("revision", Some(number(facts.revision)), Some(number(store.revision))),
-        ("number of versions", is_same.then_some(facts.rows), Some(store.key_rows)),
-        ("number of leases", is_same.then_some(facts.leases), Some(store.leases)),
-        ("number of keys", manifest.keys, keys),
-        ("hash of the keys", then, hash),
-    ];
-    let found = pairs.into_iter().find_map(|(what, then, now)| {
-        let (then, now) = (then?, now?);
-        (then != now).then(|| format!("its {what} is {now}, and the cluster's was {then}"))
-    });
-    // Deltas do not lead from one backup's v2 keys to the next one's.
-    let v2 = V2Facts::of(&restored.v2).map(|it| it.hash);
-    let has_other_v2 = is_same && v2 != facts.v2.map(|it| it.hash);
-    found.or_else(|| has_other_v2.then(|| "its API v2 keys differ from the cluster's".to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use backup::{Content, KeysHash, SnapshotFacts};
-    use base::v2::V2Keys;
-    use client::ClientError;
-    use host::StoreFacts;
-
-    use super::*;
-
-    #[test]
-    fn differences_are_named_and_unknown_values_are_skipped() {
-        let manifest = Manifest {
-            schema: 1,
-            id: BackupId { epoch: 1, revision: 9, at_s: 0 },
-            cluster: String::new(),
-            uuid: String::new(),
-            node: String::new(),
-            facts: SnapshotFacts { revision: 9, rows: 8, leases: 2, ..SnapshotFacts::default() },
-            keys: Some(5),
-            hash: Some(KeysHash { hash: 77, compact_revision: 3 }),
-            confirmed_by: None,
-            snapshot: Content::default(),
-            stored: Content::default(),
-            build: String::new(),
-            manual: false,
-            pinned: false,
-            unmanaged: None,
-            recipients: Vec::new(),
-        };
-        let store = StoreFacts { revision: 9, key_rows: 8, leases: 2 };
-        let hash = KvHash { hash: 77, compact_revision: 3, current: Revision::from(10) };
-        let with = |store, keys| {
-            difference(&manifest, &Restored { store, keys, v2: V2Keys::default() }, true)
-        };
-        assert_eq!(with(store, Ok((5, hash))), None);
-        assert_eq!(with(store, Err(ClientError::NoUser)), None);
-        assert_eq!(with(store, Ok((5, KvHash { hash: 1, compact_revision: 4, ..hash }))), None);
-        let found = [
-            with(StoreFacts { revision: 8, ..store }, Ok((5, hash))),
-            with(StoreFacts { key_rows: 7, ..store }, Ok((5, hash))),
-            with(StoreFacts { leases: 0, ..store }, Err(ClientError::NoUser)),
-            with(store, Ok((4, hash))),
-            with(store, Ok((5, KvHash { hash: 1, ..hash }))),
-        ];
-        let words =
-            ["revision is 8", "versions is 7", "leases is 0", "keys is 4", "hash of the keys"];
-        for (found, word) in found.into_iter().zip(words) {
-            assert!(found.as_ref().is_some_and(|found| found.contains(word)), "{word}: {found:?}");
-        }
-        let v2 = Some(V2Facts { keys: 1, has_users: false, raft_index: 4, hash: 1 });
-        let with_v2 = Manifest { facts: SnapshotFacts { v2, ..manifest.facts }, ..manifest };
-        let restored = Restored { store, keys: Ok((5, hash)), v2: V2Keys::default() };
-        assert!(difference(&with_v2, &restored, true).unwrap().contains("API v2"));
-        assert_eq!(difference(&with_v2, &restored, false), None);
-    }
+/// The content of a test member, in the form that [`verdict::restored`] compares.
+#[must_use]
+pub fn observed(Restored { store, keys, v2 }: Restored) -> Observed {
+    let v2 = V2Content(V2Facts::of(&v2).map(|it| it.hash));
+    Observed { store, keys: keys.map_err(|it| it.to_string()), v2 }
 }

@@ -2,18 +2,13 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use verdict::{Agreement, Comparison};
+
 use super::{Check, Finding};
-use crate::{
-    cluster::AgentContext,
-    hosts,
-    maintenance::comparison::poll::{Comparison, Scope, Voters},
-};
+use crate::{cluster::AgentContext, hosts, maintenance::comparison::poll::Voters};
 
 /// Well within the time that `doctor` waits for an agent.
 const LIMIT: Duration = Duration::from_secs(12);
-/// A compaction can spoil a round, and a difference must show in two.
-const ROUNDS_MAX: usize = 3;
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// `None` if this agent is not the one that compares, or `status` already reports a difference.
 pub(super) async fn check(cluster: &AgentContext) -> Option<Finding> {
@@ -41,35 +36,24 @@ pub(super) async fn check(cluster: &AgentContext) -> Option<Finding> {
 async fn compare(cluster: &AgentContext) -> Option<Finding> {
     let spec = cluster.spec().ok()??;
     let observation = hosts::observe(cluster, &spec).await;
-    let voters = Voters::of(&observation, &cluster.control.state());
-    let mut suspicion = None;
-    for _ in 0..ROUNDS_MAX {
-        let comparison = voters.compare(cluster, Scope::All).await;
-        let Comparison { verdict, revision, .. } = &comparison;
-        if let Some(all) = verdict.majority().filter(|it| it.agreeing.len() == voters.count) {
-            let text =
-                format!("{} have the same hash at revision {revision}", all.agreeing.join(", "));
-            return Some(Finding::passed(Check::Cluster, text));
+    let poll = Voters::of(&observation, &cluster.control.state()).poll(cluster);
+    match poll.agreement().await? {
+        (Agreement::All(names), Comparison { revision, .. }) => {
+            let text = format!("{} have the same hash at revision {revision}", names.join(", "));
+            Some(Finding::passed(Check::Cluster, text))
         }
-        if verdict.has_disagreement() {
-            let outvoted = verdict.majority().map(|it| it.outvoted.join(", "));
-            if suspicion.as_ref() == Some(&outvoted) {
-                cluster.comparison.is_requested.store(true, Ordering::Relaxed);
-                return Some(difference(outvoted.as_deref(), &comparison));
-            }
-            suspicion = Some(outvoted);
-        } else if voters.nodes.iter().any(|it| it.status.known().is_none()) {
-            break;
+        (Agreement::Reachable(_), _) => None,
+        (Agreement::Differs(outvoted), comparison) => {
+            cluster.comparison.is_requested.store(true, Ordering::Relaxed);
+            Some(difference(outvoted.as_deref(), &comparison))
         }
-        tokio::time::sleep(PAUSE).await;
     }
-    None
 }
 
-fn difference(outvoted: Option<&str>, comparison: &Comparison) -> Finding {
+fn difference(outvoted: Option<&[String]>, comparison: &Comparison) -> Finding {
     let what = outvoted.map_or_else(
         || "the members' data differs, and no hash has a majority".to_owned(),
-        |nodes| format!("the data of {nodes} differs from the majority's"),
+        |nodes| format!("the data of {} differs from the majority's", nodes.join(", ")),
     );
     Finding::problem(
         Check::Cluster,

@@ -11,19 +11,20 @@ mod schedule;
 use std::sync::{Arc, atomic::Ordering};
 
 use base::ErrorChain;
+use client::Scope;
 use client::{Alarm, Client, ClientError};
 use control::{
     ControlError, ControlState, Divergence, DivergenceEntry, Entry, Finding, NodeRecord, Task,
 };
 use host::ComparisonReport;
-use plan::{HashResponse, HashVerdict};
 use spec::{ClusterSpec, Launch, RecoveryMode};
 use tokio::time::{Duration, Instant};
+use verdict::{HashResponse, HashVerdict};
 use wire::etcdserverpb::AlarmType;
 
 use self::{
     decide::{ComparisonInput, DecisionInput, Mandate, Round, Step, VoterProcess},
-    poll::{Scope, Voters},
+    poll::Voters,
     schedule::{Coverage, Schedule},
 };
 use crate::{

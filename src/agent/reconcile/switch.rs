@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 
 use base::MemberId;
+use client::Scope;
 use control::{ControlState, GoalOutcome};
-use plan::{Action, Digest, HashResponse, NodeObservation, Observation, Plan};
+use plan::{Action, NodeObservation, Observation, Plan};
 use spec::Goal;
 use tokio::time::{Duration, Instant};
+use verdict::{Comparison, Digest, HashResponse};
 
 use crate::{
-    maintenance::comparison::poll::{Comparison, Scope, Voters},
+    maintenance::comparison::poll::Voters,
     reconcile::{Reconciler, StepOutcome, active::Active},
 };
 
@@ -224,8 +226,6 @@ impl Reconciler {
 mod tests {
     use std::collections::BTreeMap;
 
-    use plan::HashVerdict;
-
     use super::*;
 
     fn comparison(hashes: [Option<u32>; 3]) -> Comparison {
@@ -235,7 +235,7 @@ mod tests {
         };
         let names = ["n1", "n2", "n3"].map(str::to_owned);
         let answers: BTreeMap<_, _> = names.into_iter().zip(hashes.map(answer)).collect();
-        Comparison { revision: 9, verdict: HashVerdict::of(3, &answers), answers, is_level: true }
+        Comparison::new(3, 9, answers)
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::{
 };
 
 use base::{limits::scan_time, v2::V2Keys, versions::Program};
-use client::{ClientError, KvHash};
+use client::ClientError;
 use control::recovery::{Recovery, STOCK_VERSION};
 use disk::{Disk, Open, RealDisk};
 use nix::libc::SIGKILL;
@@ -29,6 +29,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tonic::{Code, Status};
+use verdict::{KeysHash, StoreFacts};
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
 use self::{server::Server, stock::StockEtcd};
@@ -88,23 +89,13 @@ pub(crate) struct ScratchMember {
     log: PathBuf,
 }
 
-/// Statistics of a restored database, taken before the member starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub struct StoreFacts {
-    /// Revision of the key space.
-    pub revision: i64,
-    /// Number of key versions, including tombstones.
-    pub key_rows: u64,
-    pub leases: u64,
-}
-
 /// The content of a test-restored backup, for comparison with the cluster's.
 #[derive(Debug)]
 pub struct Restored {
     pub store: StoreFacts,
     /// The key count and hash at the requested revision. An error if, for example, the member
     /// does not answer in time.
-    pub keys: Result<(u64, KvHash), ClientError>,
+    pub keys: Result<(u64, KeysHash), ClientError>,
     /// The API v2 keys in the member's files before it started, so none has expired.
     pub v2: V2Keys,
 }

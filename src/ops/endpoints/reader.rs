@@ -5,12 +5,13 @@ use std::{io, time::Duration};
 
 use agent::doctor::metrics::Metrics;
 use base::{MemberId, Revision, limits::scan_time};
-use client::{Client, ClientError, HEALTH_KEY, KvHash, Member, MemberStatus};
+use client::{Client, ClientError, HEALTH_KEY, Member, MemberStatus};
 use disk::DiskFile;
 use host::Counters;
 use tls::{Certificate, ClientTls};
 use tokio::time::timeout;
 use tonic::transport::Uri;
+use verdict::KeysHash;
 
 use super::{EndpointOptions, Endpoints};
 
@@ -66,11 +67,9 @@ impl MemberReader {
         Box::pin(receive_snapshot(&self.client, file, |_, _| ())).await
     }
 
-    /// The hash at `revision`, or at the current one for 0. `None` after a compaction, for example.
-    pub(crate) async fn hash(&self, revision: i64) -> Option<KvHash> {
-        self.catch_up().await.ok()?;
-        let client = Box::pin(for_scan(&self.client)).await;
-        Box::pin(client.hash_kv(Revision::from(revision))).await.ok()
+    /// `None` after a compaction, for example.
+    pub(crate) async fn hash(&self, revision: i64) -> Option<KeysHash> {
+        Box::pin(self.client.hash_at(revision)).await.ok()
     }
 
     pub(crate) async fn count_keys(&self, revision: i64) -> Option<u64> {

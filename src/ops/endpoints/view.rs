@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use base::{ClusterId, MemberId, layout::printable};
-use client::{Client, Member};
+use client::{Client, HashPoll, Member, Voter};
 use futures::future::join_all;
 use host::problem::{Problem, ProblemCode};
 
@@ -200,6 +200,25 @@ impl ClusterView {
     pub(crate) fn healthy_voters(&self) -> impl Iterator<Item = &MemberAnswer> {
         let serving = self.answers.iter().filter(|it| it.is_healthy_voter());
         serving.filter(|it| !self.suspects.members.contains(&it.status.member))
+    }
+
+    /// The healthy voters, the leader last. Behind a grpc-proxy there are none, because any member
+    /// may answer.
+    pub(crate) fn hash_poll(&self) -> HashPoll {
+        let mut healthy = Vec::from_iter(self.healthy_voters().filter(|it| !it.is_proxy()));
+        healthy.sort_by_key(|it| it.status.leader == Some(it.status.member));
+        let voters = healthy.into_iter().map(|MemberAnswer { reader, status, .. }| {
+            let voter = Voter { client: reader.client.clone(), id: Some(status.member) };
+            (self.unique_name_of(status.member), Ok(voter))
+        });
+        HashPoll { count: self.voters().count(), voters: voters.collect() }
+    }
+
+    /// Like [`Self::name_of`], but the ID if several members have the name.
+    pub(crate) fn unique_name_of(&self, id: MemberId) -> String {
+        let name = self.name_of(id);
+        let is_shared = self.members.iter().any(|it| it.id != id && self.name_of(it.id) == name);
+        if is_shared { id.to_string() } else { name }
     }
 
     /// Clients that can write, the suspects last. Only `restore --prefix` may call this.

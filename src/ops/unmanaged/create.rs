@@ -9,12 +9,13 @@ use base::VerificationLevel;
 use disk::{Disk, Open};
 use serde::Serialize;
 use spec::Retention;
+use verdict::Pass;
 
 use super::{
     destination::{Destination, WriterState},
     epoch::Earlier,
     service::Runner,
-    snapshot::take,
+    snapshot::{Taken, take},
 };
 use crate::{
     catalog::{included::Files, loss},
@@ -95,13 +96,12 @@ fn run(
     let earlier = destination.earlier()?;
 
     let snapshot = scratch.join("snapshot.db");
-    let (draft, mut warnings) = take(&request.endpoints, &snapshot, environment)?;
+    let Taken { draft, mut warnings, problem } = take(&request.endpoints, &snapshot, environment)?;
     let mut draft = Manifest { cluster: writer.name.clone(), uuid: writer.uuid.clone(), ..draft };
-    let (mut job, mut problems) = (job_record(request), Vec::new());
-    let level = test(&snapshot, &mut draft, &mut job, scratch, environment).map_err(|failure| {
+    let (mut job, mut problems) = (job_record(request), Vec::from_iter(problem));
+    let pass = test(&snapshot, &mut draft, &mut job, scratch, environment).map_err(|failure| {
         problems.push(format!("the backup is stored, but could not be tested, so nothing was pruned. `etcd-manager backup export` can return it. The cause: {}", failure.text));
     });
-    let level = level.ok().filter(|_| draft.confirmed_by.as_ref().is_some_and(|it| !it.is_empty()));
     let archive = include(request, &keyring, &mut job, &mut problems)?;
     warnings.extend(setup_warnings(request, &job, &earlier, &destination));
     if let Some(cluster) = &mut draft.unmanaged {
@@ -122,7 +122,8 @@ fn run(
     }
 
     let now_ms = base::unix_ms(environment.clock.wall());
-    let verified = level.map(|level| Verified { level, ..Verified::new(now_ms) });
+    let verified = draft.confirmed(false).ok().zip(pass.ok());
+    let verified = verified.map(|(source, pass)| Verified::passed(now_ms, source, pass));
     let manifest =
         destination.put(&snapshot, draft, archive.as_deref(), verified.as_ref(), environment);
     let manifest = manifest.map_err(|error| destination.failure(&error))?;
@@ -139,7 +140,7 @@ fn run(
         included_files: manifest.included().map_or(0, |it| it.count),
         bytes: manifest.stored.bytes,
         encrypted: !manifest.recipients.is_empty(),
-        verification_level: level,
+        verification_level: verified.map(|it| it.level),
         starts_epoch: cause.is_some(),
         pruned: pruned.unwrap_or_default(),
         warnings,
@@ -199,7 +200,7 @@ fn test(
     job: &mut JobRecord,
     scratch: &Path,
     environment: &Environment,
-) -> Result<VerificationLevel, Failure> {
+) -> Result<Pass, Failure> {
     let (disk, revision) = (&*environment.disk, draft.id.revision);
     job.is_kubernetes = SnapshotUse::read(disk, snapshot)?.is_kubernetes;
     let sorting =
@@ -210,10 +211,11 @@ fn test(
         .map_err(|error| {
             Failure::failed(format!("{error}. Free some space, or move --state-dir"))
         })?;
-    let restored = drill::test_restore(snapshot, revision, scratch, environment)?;
-    let (keys, hash_compared) = drill::compare(draft, revision, restored)?;
-    draft.keys = Some(keys);
-    Ok(if hash_compared { VerificationLevel::Data } else { VerificationLevel::Checksums })
+    let observed = drill::test_restore(snapshot, revision, scratch, environment)?;
+    let pass = verdict::restored(&draft.expected(), &observed)
+        .map_err(|verdict| Failure::failed(verdict.to_string()))?;
+    draft.keys = Some(pass.keys());
+    Ok(pass)
 }
 
 /// The encrypted archive of `--include`. An unreadable path does not cost the snapshot.

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use backup::{BackupId, Content, KeysHash, Manifest, SnapshotFacts, UnmanagedCluster, UsageQuery};
-use client::KvHash;
+use backup::{BackupId, Content, Manifest, SnapshotFacts, UnmanagedCluster, UsageQuery};
+use client::{Confirmation, HashPoll};
 use disk::Open;
 use futures::future::join_all;
+use verdict::Source;
 
 use crate::{
     catalog::{
@@ -85,24 +86,32 @@ async fn largest_database(view: &ClusterView) -> Option<Database> {
     })
 }
 
-/// Writes a snapshot to `path`. Returns warnings, and a manifest that lacks the epoch and the
-/// writer's identity. Blocks.
+/// A snapshot for a backup.
+pub(super) struct Taken {
+    /// It lacks the epoch and the writer's identity.
+    pub(super) draft: Manifest,
+    pub(super) warnings: Vec<String>,
+    /// Set if the members' data is in dispute.
+    pub(super) problem: Option<String>,
+}
+
+/// Writes a snapshot to `path`. Blocks.
 pub(super) fn take(
     options: &EndpointOptions,
     path: &Path,
     environment: &Environment,
-) -> Result<(Manifest, Vec<String>), Failure> {
+) -> Result<Taken, Failure> {
     block_on(Box::pin(async {
         let view = ClusterView::survey(options).await?;
         let taken =
             from_any(&view, async |source| take_from(&view, source, path, environment).await);
-        let ((manifest, own), mut warnings) = taken.await?;
-        warnings.extend(own);
+        let (taken, mut warnings) = taken.await?;
+        warnings.extend(taken.warnings);
         if join_all(view.answers.iter().map(|it| it.reader.serves_v2())).await.contains(&true) {
             warnings
                 .push("the cluster serves API v2, whose keys are not in this backup".to_owned());
         }
-        Ok((manifest, warnings))
+        Ok(Taken { warnings, ..taken })
     }))
 }
 
@@ -188,37 +197,27 @@ async fn receive(
     Ok(backup::read_snapshot(disk, path)?)
 }
 
-/// Also returns a warning unless the other members confirm the snapshot.
 async fn take_from(
     view: &ClusterView,
     source: &MemberAnswer,
     path: &Path,
     environment: &Environment,
-) -> Result<(Manifest, Option<String>), Failure> {
+) -> Result<Taken, Failure> {
     let at_s = base::unix_ms(environment.clock.wall()) / 1000;
     let (facts, snapshot) = receive(source, environment, path).await?;
     let (reader, revision) = (&source.reader, facts.revision);
-    let (keys, hash) = tokio::join!(reader.count_keys(revision), reader.hash(revision));
-    let node = view.name_of(source.status.member);
-    let voters: Vec<_> =
-        view.voters().map(|it| (view.name_of(it.id), it.peer_urls.clone())).collect();
-    let mut votes = compare(view, source, revision, hash).await;
-    if voters.len() == 1 {
-        votes.same.push(node.clone());
-    } else if votes == Votes::default() && view.healthy_voters().count() > 1 {
-        // The revision may have been compacted, so compare the members as they are now.
-        let latest = reader.hash(0).await;
-        let later = latest.map(|it| it.current.get()).filter(|it| *it > revision);
-        votes = compare(view, source, later.unwrap_or(0), latest).await;
-    }
-    let warning = if voters.is_empty() {
-        Some("the backup is unconfirmed, and lacks the member list: a grpc-proxy hides the members. Pass their own URLs to --endpoints".to_owned())
-    } else {
-        votes.verdict(&node)?
+    let node = view.unique_name_of(source.status.member);
+    let confirmation = HashPoll::confirm(|| std::future::ready(view.hash_poll()), &node, revision);
+    let (keys, confirmation) = tokio::join!(reader.count_keys(revision), Box::pin(confirmation));
+    let (warning, problem) = remarks(&confirmation, &node)?;
+    let hash = match confirmation.hash {
+        Some(hash) => Some(hash),
+        None => reader.hash(revision).await,
     };
+    let voters = view.voters().map(|it| (view.name_of(it.id), it.peer_urls.clone())).collect();
     let cluster =
         UnmanagedCluster { id: view.id, version: source.status.version.clone(), voters, job: None };
-    let manifest = Manifest {
+    let draft = Manifest {
         schema: 1,
         id: BackupId { epoch: 1, revision, at_s },
         cluster: String::new(),
@@ -226,8 +225,8 @@ async fn take_from(
         node,
         facts,
         keys,
-        hash: hash.map(|it| KeysHash { hash: it.hash, compact_revision: it.compact_revision }),
-        confirmed_by: Some(votes.same),
+        hash,
+        confirmed_by: Some(confirmation.source.confirmed_by()),
         snapshot,
         stored: Content::default(),
         build: control::build_name().to_owned(),
@@ -236,82 +235,43 @@ async fn take_from(
         unmanaged: Some(Box::new(cluster)),
         recipients: Vec::new(),
     };
-    Ok((manifest, warning))
+    Ok(Taken { draft, warnings: Vec::from_iter(warning), problem })
 }
 
-/// The other voters whose hashes could be compared with the source's.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Votes {
-    same: Vec<String>,
-    different: Vec<String>,
-}
-
-impl Votes {
-    /// Fails unless the source is in the majority of the compared members.
-    fn verdict(&self, node: &str) -> Result<Option<String>, Failure> {
-        if self.different.is_empty() {
-            return Ok(self.same.is_empty().then(|| format!(
-                "the backup is unconfirmed: no second member confirmed the data of {node}. Pass --cluster, or the URLs of two healthy voters"
-            )));
+/// The warning and the problem that follow from the comparison. Fails for an outvoted source.
+fn remarks(
+    Confirmation { source, comparison, .. }: &Confirmation,
+    node: &str,
+) -> Result<(Option<String>, Option<String>), Failure> {
+    let evidence = format!(
+        "at revision {}, {}). Run `etcd-manager doctor --endpoints URLS --cluster`",
+        comparison.revision,
+        comparison.lines().join("; ")
+    );
+    let outvoted = comparison.verdict.majority().map(|it| it.outvoted.join(", "));
+    let warning = match source {
+        Source::Confirmed(_) => outvoted
+            .filter(|names| !names.is_empty())
+            .map(|names| format!("the data of {names} differs from the majority's ({evidence}")),
+        Source::Unconfirmed if comparison.voters == 0 => Some(
+            "the backup is unconfirmed, and lacks the member list: a grpc-proxy hides the members. Pass their own URLs to --endpoints".to_owned(),
+        ),
+        Source::Unconfirmed if comparison.answers.is_empty() => Some(format!(
+            "the backup is unconfirmed: no second member confirmed the data of {node}. Pass --cluster, or the URLs of two healthy voters"
+        )),
+        Source::Unconfirmed => Some(format!(
+            "the backup is unconfirmed: no second member confirmed the data of {node} ({evidence}"
+        )),
+        Source::Disputed => {
+            let problem = format!(
+                "the backup of {node} is stored as unconfirmed, and nothing was pruned: the members' data differs, and no hash has a majority of the voters ({evidence}, after starting any voter that is down"
+            );
+            return Ok((None, Some(problem)));
         }
-        let text = |odd: &str, rest: &str| {
-            format!(
-                "the data of {odd} differs from that of {rest}. Compare the members with `etcdctl endpoint hashkv --cluster`"
-            )
-        };
-        let different = self.different.join(", ");
-        if self.different.len() > self.same.len() {
-            Err(Failure::failed(text(node, &different)))
-        } else {
-            Ok(Some(text(&different, &format!("{node}, {}", self.same.join(", ")))))
+        Source::Outvoted => {
+            let text = format!("the hash of {node} is not the majority's ({evidence}");
+            return Err(Failure::failed(text));
         }
-    }
-}
-
-/// Asks one member at a time, because a hash reads the whole database. Stops at a majority.
-async fn compare(
-    view: &ClusterView,
-    source: &MemberAnswer,
-    revision: i64,
-    own: Option<KvHash>,
-) -> Votes {
-    let mut votes = Votes::default();
-    // Behind a grpc-proxy, any member may answer.
-    let Some(own) = own.filter(|_| !view.members.is_empty()) else { return votes };
-    let is_comparable = |it: &KvHash| {
-        it.compact_revision == own.compact_revision && (revision > 0 || it.current == own.current)
     };
-    for other in view.healthy_voters().filter(|it| it.status.member != source.status.member) {
-        if let Some(hash) = other.reader.hash(revision).await.filter(is_comparable) {
-            let side = if hash.hash == own.hash { &mut votes.same } else { &mut votes.different };
-            side.push(view.name_of(other.status.member));
-        }
-        if votes.same.len() >= view.members.len() / 2 {
-            break;
-        }
-    }
-    votes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_source_outside_the_majority_is_rejected() {
-        let warns = |same, different| {
-            let votes = Votes {
-                same: vec![String::new(); same],
-                different: vec![String::new(); different],
-            };
-            votes.verdict("a").ok().map(|warning| warning.is_some())
-        };
-        assert_eq!(warns(1, 0), Some(false));
-        assert_eq!([warns(0, 0), warns(1, 1)], [Some(true); 2]);
-        assert_eq!([warns(0, 1), warns(1, 2)], [None; 2]);
-        let votes = Votes { same: vec!["b".to_owned()], different: vec!["c".to_owned()] };
-        assert!(
-            votes.verdict("a").ok().flatten().unwrap().contains("of c differs from that of a, b")
-        );
-    }
+    Ok((warning, None))
 }

@@ -6,9 +6,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use control::Finding;
-use plan::{HashVerdict, Majority};
-
-use super::poll::Comparison;
+use verdict::{Comparison, HashVerdict, Majority};
 
 /// The state of a voter's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,9 +7,10 @@ use std::{
 };
 
 use base::{Revision, limits::DISK_RESERVE};
-use client::{Client, ClientError, ClientOptions, KvHash};
+use client::{Client, ClientError, ClientOptions};
 use spec::Binary;
 use supervise::child::Account;
+use verdict::KeysHash;
 
 use super::{
     HASH_MAX, Restored, ScratchMember,
@@ -168,15 +169,15 @@ fn read_keys(
     compacted: i64,
 ) -> io::Result<Restored> {
     let options = client_options(snapshot)?;
-    let read = async |socket: &Path| -> Result<(u64, KvHash), ClientError> {
+    let read = async |socket: &Path| -> Result<(u64, KeysHash), ClientError> {
         let client = Client::on_socket(socket.to_owned(), options).await?;
         let keys = client.count_keys(revision).await?;
-        let hash = client.hash_kv(revision).await?;
+        let hash = client.hash_at(revision.get()).await?;
         if hash.compact_revision >= compacted {
             return Ok((keys, hash));
         }
         client.compact(Revision::from(compacted), false).await?;
-        Ok((keys, client.hash_kv(revision).await?))
+        Ok((keys, client.hash_at(revision.get()).await?))
     };
     let (store, v2, keys) = member.carry_out(snapshot, read)?;
     Ok(Restored { store, keys, v2 })

@@ -13,7 +13,8 @@ use super::{CERTIFICATES, CREATE, FILL, Shell};
 use crate::harness::{
     api::Api,
     child::Process,
-    cluster::{Cluster, READY},
+    cluster::{Cluster, Node, READY},
+    flip,
     oracle::{self, Kind},
     phrases,
     ports::Port,
@@ -100,6 +101,39 @@ async fn diverge(kind: Kind) -> Result<(Cluster, Shell)> {
 #[tokio::test]
 async fn a_diverged_member_is_critical_and_is_not_backed_up() -> Result<()> {
     diverge(Kind::Real35).await.map(drop)
+}
+
+/// Two of five members have the same damage, and two good ones are down. After a compaction at
+/// revision 0, stock etcd answers with a cached hash that hides the damage.
+#[tokio::test]
+async fn disputed_data_is_reported_is_not_verified_and_displaces_no_backup() -> Result<()> {
+    let mut cluster = Cluster::start(Kind::Real35, 5, &[]).await?;
+    let shell = Shell::new(&cluster)?;
+    let create = format!("{CREATE} --to b --keep-last 1");
+    let padding = "v".repeat(2000);
+    shell.run(0, "etcdctl compaction --physical 0")?;
+    shell.run(0, &format!("etcdctl put padding {padding}; etcdctl put k {}", flip::GOOD))?;
+    let good = shell.json(0, &create)?;
+    ensure!(good["verification_level"] == "data", "{good}");
+
+    cluster.nodes[3..].iter_mut().for_each(Node::kill);
+    for node in &cluster.nodes[..2] {
+        flip::value(&flip::store(node.kind, &node.data_dir()))?;
+    }
+    wait::until_blocking(READY, "the other three serve", || {
+        shell.says(1, CHECK, "3 of 5 voters healthy")
+    })?;
+    let report = shell.json(1, DOCTOR)?;
+    ensure_safety!(subjects(&report, "data-disputed") == [""], "{report}");
+    let disputed = shell.json(1, &create)?;
+    ensure_safety!(
+        disputed["verification_level"].is_null() && disputed["pruned"] == json!([]),
+        "{disputed}"
+    );
+    for backup in [good, disputed] {
+        shell.run(0, &format!("ls b/*/{}.json", backup["id"].as_str().context("an ID")?))?;
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The steps that follow from comparisons of three voters.
 
-use plan::{Digest, HashResponse};
+use verdict::{Digest, HashResponse};
 
 use super::*;
 
@@ -16,11 +16,10 @@ fn round(standings: [VoterProcess; 3], hashes: [u32; 3], alarm: bool) -> Round {
         hash => HashResponse::Hash(Digest { compacted: 0, hash }),
     };
     let answers = names().zip(hashes.map(answer)).collect();
-    let verdict = HashVerdict::of(3, &answers);
     let nodes = names().zip(standings).collect();
     Round {
         input: ComparisonInput { voters: 3, nodes, reports_alarm: alarm, has_learner: false },
-        comparison: Comparison { revision: 9, answers, verdict, is_level: true },
+        comparison: Comparison::new(3, 9, answers),
         alarm: Some(alarm),
     }
 }

@@ -1,8 +1,22 @@
 //! Decides by majority which members hold divergent data, from their hashes at one revision.
 
+#[cfg(test)]
+mod tests;
+
 use std::{collections::BTreeMap, fmt};
 
-/// A hash of the key space. Two hashes are comparable only at the same compaction revision.
+use serde::{Deserialize, Serialize};
+
+/// A key space hash, as etcd's `HashKV` returns it and a backup's manifest stores it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysHash {
+    /// CRC-32C.
+    pub hash: u32,
+    /// The compaction revision, or -1. Hashes are comparable only if this is equal.
+    pub compact_revision: i64,
+}
+
+/// A hash for comparisons between members, which may report a compaction at revision 0 as none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Digest {
     /// The last compacted revision; 0 if there is none.
@@ -10,6 +24,15 @@ pub struct Digest {
     /// The result of HashKV.
     pub hash: u32,
 }
+
+impl From<KeysHash> for Digest {
+    fn from(KeysHash { hash, compact_revision }: KeysHash) -> Self {
+        Self { compacted: compact_revision.max(0), hash }
+    }
+}
+
+/// The voters' answers by name.
+pub type Answers = BTreeMap<String, HashResponse>;
 
 /// A voter's answer to the request for its hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +92,7 @@ impl fmt::Display for HashResponse {
 impl HashVerdict {
     /// The verdict on the answers by node. `voters` counts all voters, including those that did not answer (R8).
     #[must_use]
-    pub fn of(voters: usize, answers: &BTreeMap<String, HashResponse>) -> Self {
+    pub fn of(voters: usize, answers: &Answers) -> Self {
         let nodes = |desired: &dyn Fn(&HashResponse) -> bool| -> Vec<String> {
             let matching = answers.iter().filter(|(_, answer)| desired(answer));
             matching.map(|(node, _)| node.clone()).collect()

@@ -1,0 +1,51 @@
+//! Each rule about data has one owner (docs/internals/architecture.md). These checks refuse the
+//! copies that the compiler cannot.
+
+use super::{code, files, none, read, short};
+
+/// The crates of the manager.
+const MANAGER: [&str; 7] = ["client", "backup", "plan", "host", "agent", "ops", "cli"];
+
+/// A piece of code, the only files that may contain it, and what to use instead.
+const OWNERS: &[(&str, &[&str], &str)] = &[
+    ("HashKvRequest", &["src/client/hashes.rs", "src/client/health.rs"], "`Client::hash_at`"),
+    ("HashVerdict::of(", &["src/client/hash_poll.rs"], "`HashPoll`"),
+    ("Comparison::new(", &["src/client/hash_poll.rs"], "`HashPoll`"),
+    ("verdict::source(", &[], "`HashPoll::confirm`"),
+    ("verdict::confirmed(", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
+    (".confirmed_by.", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
+    (
+        "Verified::recorded(",
+        &["src/agent/backups/prune.rs", "src/backup/repair.rs"],
+        "`Verified::passed`, which needs a verdict",
+    ),
+    ("BackupEntry::Verified", &["src/agent/backups/verify.rs"], "`verify::verify`"),
+    ("VerificationLevel::Checksums", &["src/agent/status/backups.rs"], "`verdict::Pass::level`"),
+    (
+        "VerificationLevel::Data",
+        &["src/agent/backups/verify.rs", "src/agent/status/backups.rs"],
+        "`verdict::Pass::level`",
+    ),
+    ("VerificationLevel::Full", &["src/agent/status/backups.rs"], "`verdict::Pass::level`"),
+];
+
+#[test]
+fn rules_about_data_are_not_copied() {
+    let all = MANAGER.iter().flat_map(|name| files(&format!("src/{name}"), ".rs"));
+    let sources = all
+        .map(|path| (short(&path), code(&read(&path)).to_owned()))
+        .filter(|(name, _)| !name.contains("/tests") && !name.contains("fixture"));
+    let sources = Vec::from_iter(sources);
+    let mut faults = Vec::new();
+    for (piece, owners, instead) in OWNERS {
+        let users = sources.iter().filter(|(_, text)| text.contains(piece));
+        let users = Vec::from_iter(users.map(|(name, _)| name.as_str()));
+        for user in users.iter().filter(|it| !owners.contains(it)) {
+            faults.push(format!("{user}: `{piece}` copies a rule about data; use {instead}"));
+        }
+        for owner in owners.iter().filter(|it| !users.contains(it)) {
+            faults.push(format!("{owner} has no `{piece}`; update tests/tidy/owners.rs"));
+        }
+    }
+    none(&faults);
+}
