@@ -342,26 +342,34 @@ impl Periodic for Schedule {
     }
 }
 
-/// Takes a backup before a change that is hard to undo, if backups are configured and the cluster
-/// is serving. One stored copy is enough. With `must_verify`, the backup must also pass the test
-/// restore, unless the spec disables verification.
+/// What a change that is hard to undo needs from the backup before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// One stored copy, unless the cluster is not serving.
+    IfServing,
+    Stored,
+    /// It must also pass the test restore, unless the spec disables verification.
+    Verified,
+}
+
+/// Takes the backup before such a change, if backups are configured.
 pub(crate) async fn take_first(
     cluster: &Arc<AgentContext>,
-    must_verify: bool,
+    need: Need,
     progress: &ProgressSender,
 ) -> Result<(), BackupError> {
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
     let Some(spec) = spec.filter(|spec| spec.backup.is_some()) else { return Ok(()) };
     if cluster.control.state().awaits_restore
-        || hosts::observe(cluster, &spec).await.members.known().is_none()
+        || need == Need::IfServing && hosts::observe(cluster, &spec).await.members.known().is_none()
     {
         return Ok(());
     }
-    let verifies = must_verify && spec.backup.as_ref().is_some_and(|backup| backup.verify);
+    let verifies = need == Need::Verified && spec.backup.as_ref().is_some_and(|it| it.verify);
     cluster.extend_round(FIRST_MAX);
     let taken = timeout(FIRST_MAX, async {
-        let text = match take::take(cluster, BackupKind::Manual, progress).await {
-            Ok(taken) => taken.somewhere(),
+        let (id, text) = match take::take(cluster, BackupKind::Manual, progress).await {
+            Ok(taken) => (taken.id, taken.somewhere()),
             // The other host verifies its own backup.
             Err(cause) => {
                 return Box::pin(delegate(
@@ -373,10 +381,10 @@ pub(crate) async fn take_first(
                 .await;
             }
         };
-        let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
-        let Some((last, _)) = record.filter(|_| verifies) else { return Ok(text) };
+        if !verifies {
+            return Ok(text);
+        }
         progress.note(text).await;
-        let id = last.id.parse()?;
         Box::pin(verify::verify(cluster, id, Copies::Local, progress)).await
     });
     let taken = taken.await;
@@ -403,11 +411,13 @@ pub(crate) async fn create(
     may_delegate: bool,
 ) -> Result<ProgressStream, Status> {
     let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
-    let verifies = match BackupDirs::of(&cluster).await {
-        Ok(dirs) => dirs.spec.verify,
-        Err(_) if may_delegate && cluster.control.state().serving_lineage().is_some() => false,
-        Err(error) => return Err(error.into()),
-    };
+    if let Err(error) = BackupDirs::of(&cluster).await
+        && !(may_delegate && cluster.control.state().serving_lineage().is_some())
+    {
+        return Err(error.into());
+    }
+    let spec = cluster.spec().ok().flatten();
+    let verifies = spec.is_none_or(|spec| spec.backup.as_ref().is_none_or(|it| it.verify));
     Ok(in_task(move |progress| async move {
         let taken = match take::take(&cluster, kind, &progress).await {
             Err(cause) if may_delegate => {
@@ -420,21 +430,18 @@ pub(crate) async fn create(
                 }
                 return progress.finish(result.map_err(|error| error.to_string())).await;
             }
-            taken => taken.and_then(Taken::everywhere),
+            taken => taken.and_then(|it| Ok((it.id, it.everywhere()?))),
         };
-        let taken = match taken {
-            Ok(text) => text,
+        let (id, mut text) = match taken {
+            Ok(taken) => taken,
             Err(reason) => {
                 note_failure(&cluster, None, &reason).await;
                 return progress.end(Outcome::Failed, reason.to_string()).await;
             }
         };
-        let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
         let done = async {
-            let mut text = taken;
-            if let Some((last, _)) = record.filter(|_| verifies) {
+            if verifies {
                 progress.note(text).await;
-                let id = last.id.parse()?;
                 text = verify::verify(&cluster, id, Copies::Local, &progress).await?;
                 if let Some(conflict) = conflicts::before_backup(&cluster, id, &progress).await {
                     progress.note(format!("warning: {conflict}")).await;

@@ -346,7 +346,7 @@ async fn back_up_and_observe(
     progress: &ProgressSender,
 ) -> Result<Preview, RecoveryError> {
     if !request.no_backup {
-        backups::take_first(cluster, false, progress)
+        backups::take_first(cluster, backups::Need::IfServing, progress)
             .await
             .map_err(|error| RecoveryError::NoSafetyBackup(Box::new(error)))?;
     }

@@ -10,7 +10,7 @@ use spec::{Goal, LaunchChange};
 use tokio::time::Instant;
 
 use crate::{
-    backups,
+    backups::{self, Need},
     execute::{
         Step,
         error::{StepError, result_text},
@@ -176,8 +176,13 @@ impl Reconciler {
         let started = Instant::now();
         let is_required =
             matches!(action, Action::EnableDowngrade { .. } | Action::ConvertStopped { .. });
-        let taken =
-            Box::pin(backups::take_first(&self.cluster, is_required, &active.progress)).await;
+        // If the plan has seen a serving cluster, one failed observation must not waive the backup.
+        let need = match (is_upgrade && observation.members.known().is_some(), is_required) {
+            (true, true) => Need::Verified,
+            (true, false) => Need::Stored,
+            (false, _) => Need::IfServing,
+        };
+        let taken = Box::pin(backups::take_first(&self.cluster, need, &active.progress)).await;
         active.backed_up = Some(taken.is_ok());
         if ends && taken.is_ok() {
             Box::pin(backups::upload_last(&self.cluster, &active.progress)).await;

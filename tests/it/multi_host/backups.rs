@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{SOON, etcdctl, flags};
 use crate::harness::{
+    child::Process,
     ctl, documents,
     hosts::{Hosts, Profile, joined},
     http,
@@ -15,7 +16,7 @@ use crate::harness::{
     oracle, phrases,
     s3::S3,
     safety::ensure_safety,
-    wait,
+    skip, wait,
 };
 
 /// The backups on a host's own disk.
@@ -78,6 +79,39 @@ fn every_host_gets_a_copy(server: oracle::Kind) -> Result<()> {
         ensure!(output.out.contains(phrases::backup::SAME_KEYS), "{output:?}");
         ensure!(output.out.contains("(level: full)"), "{output:?}");
     }
+    Ok(())
+}
+
+/// One agent is held up after it has recorded its backup, while another records a later one.
+#[test]
+fn soak_a_request_verifies_its_own_backup_although_a_later_one_is_recorded() -> Result<()> {
+    let strace = skip::unless_installed("strace")?;
+    let hosts = Hosts::new(Profile::with(&flags(5000)))?;
+    hosts.succeed(&["backup", "create", "--agent", &super::agent(15)])?;
+    etcdctl(&hosts, &["put", "earlier", "yes"])?;
+    let status = hosts.status_of(15)?;
+    let (pid, log) = (status["agent"]["pid"].to_string(), hosts.state_dir(15).join("strace.log"));
+    let uuid = on(&hosts, 15)?[0]["folder"].as_str().context("a directory")?.to_owned();
+    let uuid = uuid.rsplit('-').next().unwrap_or_default();
+    let snapshot = format!("/var/backups/etcd/scratch/{}-{uuid}-snapshot.db", hosts.host(15));
+    let delay = format!("-f -p {pid} -P {snapshot} -e inject=unlink:delay_enter=10000000");
+    let delay = Vec::from_iter(delay.split(' ').map(str::to_owned));
+    let mut tracer = Process::start(&strace, &delay, &[], &log)?;
+    wait::until_blocking(SOON, "strace is attached", || {
+        tracer.log().find("attached").ok_or("not yet")
+    })?;
+    let slow = hosts.run_in_background(&["backup", "create", "--agent", &super::agent(15)]);
+    let own = wait::until_blocking(SOON, "its backup is recorded", || {
+        let id = hosts.status_of(16)?["backup"]["id"].as_str().context("an ID")?.to_owned();
+        ensure!(id.ends_with("-r2"), "still {id}");
+        Ok(id)
+    })?;
+    etcdctl(&hosts, &["put", "later", "yes"])?;
+    hosts.succeed(&["backup", "create", "--agent", &super::agent(16)])?;
+    tracer.kill();
+    let said = joined(slow)?;
+    let verified = format!("{own} {}", phrases::backup::VERIFIED);
+    ensure_safety!(said.code == 0 && said.out.contains(&verified), "{verified}: {said:?}");
     Ok(())
 }
 
