@@ -180,11 +180,7 @@ impl Refill<'_> {
 
     /// The backup from which the latest state is restored. It and its deltas come before older history.
     fn base(&self, backups: &[Backup]) -> Option<BackupId> {
-        backups
-            .iter()
-            .filter(|it| it.verified.is_some() || !self.rules.verify)
-            .map(|it| it.id)
-            .max()
+        backups.iter().filter(|it| it.is_trusted(self.rules.verify)).map(|it| it.id).max()
     }
 
     /// The bytes of older history that may be copied.

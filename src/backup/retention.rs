@@ -110,7 +110,15 @@ pub fn evaluate(
     let pinned = backups.iter().filter(|it| it.whole().is_some_and(|manifest| manifest.pinned));
     let pinned: BTreeSet<BackupId> =
         pinned.map(|it| it.id).filter(|id| id.at_s >= oldest).collect();
+    let trusted = backups.iter().filter(|it| it.whole().is_some() && it.is_trusted(desired.verify));
+    let trusted = trusted.map(|it| it.id).max();
     let mut backups = evaluate_all(candidates(backups), &desired.keep, now_s);
+    // Without verification, backups of disputed data would otherwise displace all good ones.
+    if let Some((_, verdict @ RetentionVerdict::Delete(_))) =
+        backups.iter_mut().find(|(it, _)| Some(it.id) == trusted)
+    {
+        *verdict = RetentionVerdict::Keep(vec!["latest confirmed by a second member"]);
+    }
     keep_delta_bases(&mut backups, deltas, &desired.keep, now_s);
     let mut deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);
     // Pins come last, or an old pinned backup would keep all the deltas after it.
@@ -361,6 +369,24 @@ mod tests {
         rules.keep.max_age = Some(Duration::from_secs(365 * DAY));
         let evaluated = evaluate(&backups, &deltas, &rules, 400 * DAY);
         assert_eq!(evaluated.backups[1].1, RetentionVerdict::Delete(NO_RULE));
+    }
+
+    #[test]
+    fn without_verification_an_unconfirmed_backup_does_not_displace_the_last_confirmed_one() {
+        let history = crate::fixture::history(&vec![vec![(1, 0, false)]; 3]);
+        let (_, manifest) = crate::fixture::recorded(&disk::sim::SimDisk::new(), &history, 2, 2);
+        let text = "[cluster]\nname = \"c\"\n[backup]\nto = \"/b\"\nverify = false\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n";
+        let mut rules = spec::parse("/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        rules.keep = Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..RULES };
+        let backups = [(1, 1), (2, 1), (3, 0), (4, 0)].map(|(revision, witnesses)| {
+            let mut manifest = manifest.clone();
+            manifest.id = backup(revision, 0).id;
+            manifest.confirmed_by = Some(vec!["n2".to_owned(); witnesses]);
+            Backup::unverified(manifest)
+        });
+        let evaluated = evaluate(&backups, &[], &rules, 400 * DAY).backups.into_iter();
+        let kept = evaluated.filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
+        assert_eq!(Vec::from_iter(kept.map(|(it, _)| it.id.revision)), [4, 2]);
     }
 
     #[test]

@@ -127,7 +127,7 @@ async fn trusted_backup(dirs: &BackupDirs, suspect: BackupId) -> Option<Manifest
         let listed = store.clone();
         // An unreadable directory is reported by the repair of that directory.
         let backups = dirs.work(store.dir(), move || listed.list()).await.unwrap_or_default();
-        let verified = backups.iter().filter(|it| it.verified.is_some() || !dirs.spec.verify);
+        let verified = backups.iter().filter(|it| it.is_trusted(dirs.spec.verify));
         trusted.extend(verified.filter_map(|it| it.whole().cloned()));
     }
     trusted.retain(|it| {

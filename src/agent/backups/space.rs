@@ -148,7 +148,7 @@ impl Tracked {
         (self.problems, self.forecast) = report::assess(dirs, volume, &survey, has_off_host);
         // More backups would only take more space while the last one is not verified.
         let latest = survey.listings[0].inventory.backups.first();
-        let latest = latest.filter(|it| it.verified.is_some() || !dirs.spec.verify);
+        let latest = latest.filter(|it| it.is_trusted(dirs.spec.verify));
         self.outgrown = latest.filter(|_| budget.needs_early_backup(free, written)).map(|it| it.id);
         let was_short = std::mem::replace(&mut self.is_short, free < budget.for_work());
         let mut state = dirs.cluster.backups.space.lock();

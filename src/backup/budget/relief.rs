@@ -102,7 +102,7 @@ impl Point {
 pub fn history(directory: usize, files: &Inventory, rules: &BackupSpec, now_s: u64) -> Vec<Point> {
     let protected = protected(&files.backups, &rules.keep, now_s);
     let intact = Vec::from_iter(files.backups.iter().rev().filter(|it| it.whole().is_some()));
-    let verified = intact.iter().rfind(|it| it.verified.is_some() || !rules.verify).map(|it| it.id);
+    let verified = intact.iter().rfind(|it| it.is_trusted(rules.verify)).map(|it| it.id);
     let runs = runs(&Vec::from_iter(files.deltas.iter().map(|(id, _)| *id)));
     let state = |id: BackupId| (id.epoch, id.revision);
     let up_to = |id| files.deltas.partition_point(|(delta, _)| state(delta.end) <= state(id));

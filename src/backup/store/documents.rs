@@ -53,6 +53,14 @@ impl Backup {
         self.manifest.as_ref().ok().filter(|_| self.fault.is_none())
     }
 
+    /// Whether it may take the place of earlier backups: it is verified, or else the cluster
+    /// `verifies` none and its source is confirmed.
+    #[must_use]
+    pub fn is_trusted(&self, verifies: bool) -> bool {
+        self.verified.is_some()
+            || !verifies && self.whole().is_some_and(|it| it.confirmed(false).is_ok())
+    }
+
     /// The last state reachable from this backup through `deltas`.
     #[must_use]
     pub fn restorable_to(&self, deltas: &[DeltaId]) -> BackupId {
