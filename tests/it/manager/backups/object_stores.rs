@@ -80,6 +80,8 @@ fn the_loss_or_damage_of_the_only_copy_is_reported_with_its_revisions() -> Resul
         |rest: &str| managed.write_spec(&format!("{}{rest}", table(&s3, "['b', 's3://one']")));
     spec("")?;
     managed.ended(&["apply"], 0)?;
+    // The first backup must precede the writes, so that it stays as the base of revision 2.
+    reaches(&managed, url, 1)?;
     for key in 0..5 {
         put(&managed, key..key + 1)?;
         reaches(&managed, url, i64::from(key) + 2)?;
