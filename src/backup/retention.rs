@@ -189,7 +189,8 @@ fn candidates(backups: &[Backup]) -> Vec<Candidate> {
     whole.collect()
 }
 
-/// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches.
+/// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches. The
+/// first backup of an epoch also stays if its first delta is missing, because that file may return.
 fn keep_delta_bases(
     evaluated: &mut [(Candidate, RetentionVerdict)],
     deltas: &[(DeltaId, u64)],
@@ -199,15 +200,24 @@ fn keep_delta_bases(
     let deltas: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
     let mut reached = BackupId { epoch: 0, revision: 0, at_s: 0 };
-    for (candidate, verdict) in evaluated.iter_mut().rev() {
+    let state = |id: BackupId| (id.epoch, id.revision);
+    let states = Vec::from_iter(evaluated.iter().map(|(it, _)| state(it.id)));
+    for (at, (candidate, verdict)) in evaluated.iter_mut().enumerate().rev() {
         // A store that denies deletion has hundreds of these, and each search reads all deltas.
         if matches!(verdict, RetentionVerdict::Delete(_)) && candidate.id.at_s < oldest {
             continue;
         }
         let next = restorable_to(candidate.id, &deltas);
-        let begins =
-            next > candidate.id && (next.epoch, next.revision) > (reached.epoch, reached.revision);
-        if *verdict == RetentionVerdict::Delete(NO_RULE) && begins {
+        let begins = next > candidate.id && state(next) > state(reached);
+        let is_own = |delta: &DeltaId| {
+            let (id, end) = (candidate.id, state(delta.end));
+            end.0 == id.epoch && end > state(id) && states[..at].last().is_some_and(|it| end <= *it)
+        };
+        // A size limit deletes the first deltas in order to release their base.
+        let is_cut_off = rules.max_bytes.is_none()
+            && reached.epoch < candidate.id.epoch
+            && deltas.iter().any(is_own);
+        if *verdict == RetentionVerdict::Delete(NO_RULE) && (begins || is_cut_off) {
             *verdict = RetentionVerdict::Keep(vec!["base for recent deltas"]);
         }
         if matches!(verdict, RetentionVerdict::Keep(_)) {
@@ -369,6 +379,24 @@ mod tests {
         rules.keep.max_age = Some(Duration::from_secs(365 * DAY));
         let evaluated = evaluate(&backups, &deltas, &rules, 400 * DAY);
         assert_eq!(evaluated.backups[1].1, RetentionVerdict::Delete(NO_RULE));
+    }
+
+    #[test]
+    fn the_loss_of_a_first_delta_does_not_cost_its_base_and_the_later_deltas() {
+        let delta =
+            |after| (DeltaId { after, end: backup(after + 1, DAY).id, is_encrypted: false }, 1);
+        let evaluated = |deltas: &[_], rules: &Retention| {
+            let mut backups = evaluate_all(vec![backup(1, DAY), backup(5, DAY)], rules, DAY);
+            keep_delta_bases(&mut backups, deltas, rules, DAY);
+            let gone = evaluate_deltas(deltas, &backups, rules, false, DAY);
+            (matches!(backups[1].1, RetentionVerdict::Keep(_)), gone.len())
+        };
+        let rules = Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..RULES };
+        let rules = Retention { deltas: Duration::from_secs(HOUR), ..rules };
+        assert_eq!(evaluated(&[2, 3, 4].map(delta), &rules), (true, 0));
+        assert_eq!(evaluated(&[5, 6].map(delta), &rules), (false, 0));
+        let limited = Retention { max_bytes: Some(1000), ..rules };
+        assert_eq!(evaluated(&[2, 3, 4].map(delta), &limited), (false, 3));
     }
 
     #[test]
