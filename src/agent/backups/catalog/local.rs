@@ -24,7 +24,7 @@ use wire::agentpb::{
 use crate::{
     backups::{
         dirs::{self, CHECK_MAX, in_dir, keyring},
-        error::BackupError,
+        error::{BackupError, Transient},
         remote,
     },
     cluster::{AgentContext, summaries::summarise},
@@ -93,8 +93,11 @@ pub(super) async fn list(
     let host = cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default();
     let directories = scope.directories.iter().map(|to| async {
         let listed = list_directory(cluster, to, &scope, detail).await;
-        let mut listed = listed
-            .unwrap_or_else(|why| Listed { problems: vec![why.to_string()], ..Listed::default() });
+        let mut listed = listed.unwrap_or_else(|why| Listed {
+            has_unreadable: matches!(why, BackupError::Transient(Transient::PathTimeout { .. })),
+            problems: vec![why.to_string()],
+            ..Listed::default()
+        });
         for why in &mut listed.problems {
             *why = format!("cannot list {}{host}: {why}", to.display());
         }
