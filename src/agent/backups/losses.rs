@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use backup::{Inventory, ListedLocation, Loss, Revisions, rules_for};
 use host::problem::{Problem, ProblemCode, Subject};
 use serde::{Deserialize, Serialize};
-use spec::BackupSpec;
+use spec::{BackupSpec, StoreUrl};
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
 
@@ -74,7 +74,11 @@ impl Losses {
         let current = (source.inventory.clone(), rules.clone());
         let Some((earlier, old_rules)) = self.known.insert(dir.to_owned(), current) else { return };
         if !self.reported.is_empty() {
+            let before = self.reported.clone();
             self.found(&source.restorable_with(source.inventory.clone()));
+            if self.reported != before {
+                self.save(dirs).await;
+            }
         }
         // The disk budget has its own events and warnings.
         let for_space = dirs.cluster.backups.space.lock().take_deleted(source);
@@ -122,9 +126,10 @@ impl Losses {
     async fn search(&mut self, dirs: &BackupDirs) {
         let (cluster, started) = (&dirs.cluster, Instant::now());
         self.searched = Some(started);
-        self.found(&Revisions::restorable(
-            &catalog::gather(cluster, StoreListing::Cached).await.catalog,
-        ));
+        // The uploader's listing lacks a file that an operator has put back.
+        let is_in_store = self.reported.iter().any(|it| StoreUrl::is_meant(&it.location));
+        let stores = if is_in_store { StoreListing::Fresh } else { StoreListing::Cached };
+        self.found(&Revisions::restorable(&catalog::gather(cluster, stores).await.catalog));
         let due = self.suspected.extract_if(.., |(at, _)| *at + GRACE <= started);
         for (_, report) in Vec::from_iter(due) {
             announce(cluster, report.text()).await;
@@ -132,7 +137,12 @@ impl Losses {
         }
         self.reported.retain(|it| cluster.now_ms().abs_diff(it.noticed_ms) < base::millis(SHOWN));
         self.reported.drain(..self.reported.len().saturating_sub(SHOWN_MAX));
-        REPORTED.store(cluster, Some(self.reported.clone()).filter(|it| !it.is_empty())).await;
+        self.save(dirs).await;
+    }
+
+    async fn save(&self, dirs: &BackupDirs) {
+        let reported = Some(self.reported.clone()).filter(|it| !it.is_empty());
+        REPORTED.store(&dirs.cluster, reported).await;
     }
 
     fn found(&mut self, restorable: &[Revisions]) {
