@@ -247,6 +247,10 @@ fn setup_warnings(
     destination: &Destination<'_>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
+    // A script may remove the directory after each run, so the backup is stored regardless.
+    if destination.has_vanished {
+        warnings.push(format!("{} has disappeared with this job's earlier backups, and was created again. Check that its disk is mounted", destination.store.dir().display()));
+    }
     if let Some(Manifest { id, .. }) = earlier.previous().filter(|it| !it.recipients.is_empty())
         && destination.store.keyring().recipients().is_empty()
     {

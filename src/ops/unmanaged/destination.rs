@@ -26,6 +26,7 @@ pub(super) struct WriterState {
     pub(super) name: String,
     pub(super) uuid: String,
     pub(super) scratch: PathBuf,
+    dir: PathBuf,
     checkpoint: PathBuf,
     _lock: Box<dyn DiskLock>,
 }
@@ -68,7 +69,14 @@ impl WriterState {
             crate::private_dir::remove(&scratch)?;
         }
         let (name, checkpoint) = (name.to_owned(), dir.join("upload.json"));
-        Ok(Self { name, uuid: uuid.to_string(), scratch, checkpoint, _lock: lock })
+        Ok(Self {
+            name,
+            uuid: uuid.to_string(),
+            scratch,
+            dir: dir.to_owned(),
+            checkpoint,
+            _lock: lock,
+        })
     }
 }
 
@@ -83,6 +91,8 @@ pub(super) struct Destination<'a> {
     pub(super) store: Directory,
     /// The number of other writers' subdirectories with the same cluster name.
     pub(super) siblings: usize,
+    /// Set if an earlier run has stored a backup in the subdirectory, and that is gone.
+    pub(super) has_vanished: bool,
     writer: &'a WriterState,
     runner: Runner,
     retries: Retries,
@@ -129,6 +139,8 @@ impl<'a> Destination<'a> {
         }
         let siblings = found.iter().filter(|it| it.is_named(name) && !it.is_of(name, uuid)).count();
         Ok(Self {
+            has_vanished: store.is_local()
+                && store.clone().registered_in(&writer.dir).exists().is_err(),
             store: Directory(store.with_keyring(keyring).with_meter(meter)),
             siblings,
             writer,
@@ -196,7 +208,10 @@ impl<'a> Destination<'a> {
             retries.run(|| store.put_included(id, archive))?;
         }
         local.put(snapshot, draft, name)?;
-        if !store.is_local() {
+        if store.is_local() {
+            // This record only feeds a warning, so its failure must not cost the backup.
+            store.0.clone().registered_in(&self.writer.dir).remember().unwrap_or_default();
+        } else {
             let mut uploader = Uploader::new(store.0.clone(), None, checkpoint.clone());
             while retries.run(|| uploader.step(std::slice::from_ref(&local.0), id.at_s))?.has_more {
             }

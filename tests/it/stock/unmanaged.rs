@@ -197,6 +197,7 @@ async fn nothing_is_pruned_after_a_failure_or_for_an_emptied_cluster() -> Result
     shell.run(0, &format!("{verify} {accept}; {FILL}; {create}; {verify}"))?;
     shell.run(1, &format!("etcdctl del /app/ --prefix; {create}"))?;
     shell.says(1, &format!("{verify} {accept}"), phrases::backup::MAY_HAVE_LOST_DATA)?;
+    shell.says(0, &format!("mv b unmounted; {create}"), phrases::backup::DIRECTORY_GONE)?;
     Ok(())
 }
 
