@@ -224,9 +224,7 @@ fn upload_warnings(
                         "the leader agent on host {host} cannot upload to {url}, so another host uploads and the store is not pruned: {why}"
                     )
                 } else {
-                    format!(
-                        "host {host} cannot access {url}, so it cannot take over the uploads: {why}"
-                    )
+                    format!("host {host} cannot take over the uploads to {url}: {why}")
                 });
             }
         }

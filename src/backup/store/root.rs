@@ -23,7 +23,7 @@ const REGISTER: &str = "backup-folders";
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "backup directory {path} has disappeared. Check that its disk is mounted. To start with an empty directory, run `mkdir {path}`",
+    "backup directory {path} has disappeared. Check that its disk is mounted. To start with an empty directory, run `mkdir -p -m 700 {path}`",
     path = .0.display()
 )]
 struct Vanished(PathBuf);

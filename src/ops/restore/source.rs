@@ -65,8 +65,13 @@ impl RestoreSource<'_> {
     ) -> Result<Self, Failure> {
         let disk = &*environment.disk;
         let to_failure = |error: io::Error| {
-            let is_damage = error.kind() == io::ErrorKind::InvalidData;
-            let advice = if is_damage { format!("\n{RESCUE_ADVICE}") } else { String::new() };
+            let advice = match error.kind() {
+                io::ErrorKind::InvalidData => format!("\n{RESCUE_ADVICE}"),
+                io::ErrorKind::NotFound if !path.exists() => {
+                    "\nThe path is read on this machine. To restore an archive, run the command on its host".to_owned()
+                }
+                _ => String::new(),
+            };
             Failure::new(USAGE, format!("{}: {error}{advice}", path.display()))
         };
         let path = fs::canonicalize(path).map_err(to_failure)?;
