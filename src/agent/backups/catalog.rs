@@ -32,7 +32,7 @@ const LIST_MAX: Duration = Duration::from_secs(7);
 
 /// The header that asks `ListBackups` for a summary. Older agents ignore it and list every file.
 const SUMMARY: &str = "etcd-manager-summary";
-/// The header of a listing that lacks a directory which is present, but cannot be read.
+/// The header of a listing that lacks a directory which cannot be read or has disappeared.
 const UNREADABLE: &str = "etcd-manager-unreadable";
 
 /// The listings of this cluster's backups.

@@ -104,7 +104,7 @@ pub struct ClusterBackups {
     pub(crate) of_other_clusters: Vec<ListedLocation>,
     /// The spec's `keep-deltas`, if deltas are enabled and the listing was made from that spec.
     pub(crate) keep_deltas: Option<Duration>,
-    /// Whether a directory is present but cannot be read, so that it may have later states.
+    /// Whether a directory cannot be read or has disappeared, so that it may have later states.
     pub(crate) has_unreadable: bool,
 }
 

@@ -146,7 +146,7 @@ pub(super) fn confirm_incomplete(
     }
     let revision = point.state.revision;
     let text = format!(
-        "a backup directory cannot be read, and it may have writes after revision {revision}. Make it readable, or pass `--revision {revision}` to restore without it"
+        "a backup directory cannot be read or has disappeared, and it may have writes after revision {revision}. Mount it or make it readable, or pass `--revision {revision}` to restore without it"
     );
     // R21
     if reporter.can_ask() {

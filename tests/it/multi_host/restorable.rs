@@ -184,6 +184,8 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     let (directory, away) = (last.parent().context("a directory")?, hosts.file(15, "/var/away"));
     #[expect(clippy::disallowed_methods, reason = "a directory that cannot be read")]
     fs::rename(directory, away)?;
+    let said = hosts.run_at(16, &["restore", "--dry-run"])?;
+    ensure_safety!(said.code == 5 && said.err.contains("--revision 4"), "unmounted: {said:?}");
     disk::replace(&RealDisk, directory, b"")?;
     let name = directory.file_name().context("a name")?.to_string_lossy();
     let listed = hosts.run(&["backup", "list"])?;

@@ -76,7 +76,7 @@ pub(super) struct Listed {
     pub(super) sources: Vec<ListedLocation>,
     /// One sentence for each location that could not be listed.
     pub(super) problems: Vec<String>,
-    /// Whether one of those is a directory that is present, but cannot be read.
+    /// Whether one of those is a directory that cannot be read, hangs or has disappeared.
     pub(super) has_unreadable: bool,
 }
 
@@ -170,10 +170,10 @@ async fn list_directory(
                 Err(error) => listed.problems.push(error.to_string()),
             }
         }
-        listed.has_unreadable = !listed.problems.is_empty();
         // `status` has its own warning about a directory that has disappeared.
-        let own = own.filter(|_| detail == Detail::Files && !listed.has_unreadable);
+        let own = own.filter(|_| detail == Detail::Files && listed.problems.is_empty());
         listed.problems.extend(own.and_then(|it| it.exists().err()).map(|it| it.to_string()));
+        listed.has_unreadable = !listed.problems.is_empty();
         Ok(listed)
     })
     .await
