@@ -38,7 +38,12 @@ pub(super) fn add_backups(
         return Vec::new();
     };
     let (state, answers, record) = (&facts.state, &cluster.answers, &found.record);
-    let is_complete = found.unlisted.is_empty() && answers.iter().all(|it| it.facts.is_ok());
+    // An object store is listed only while an agent uploads to it.
+    let stores = found.catalog.sources().iter().map(|it| &it.store);
+    let stores = stores.filter(|it| !it.is_local() && it.host().is_none()).count();
+    let is_complete = found.unlisted.is_empty()
+        && stores >= desired.stores.len()
+        && answers.iter().all(|it| it.facts.is_ok());
     let mut reported = backup_report(record, found.recorded_ms, uploads(desired, answers));
     let restorable =
         add_restorable(&mut reported, record, &found.catalog, found.recorded_revision, is_complete);

@@ -59,11 +59,17 @@ pub(super) fn of_hosts(cluster: &ClusterFacts) -> Vec<Problem> {
                 let owner = if host.is_empty() { "" } else { &format!("{OF_AGENT}{host}: ") };
                 let text = format!("{owner}{}", problem.text);
                 found.push(Problem { subject: Subject::Host(host.clone()), text, ..problem });
-            } else if !found
-                .iter()
-                .any(|it| it.code == problem.code && it.subject == problem.subject)
-            {
-                found.push(problem);
+                continue;
+            }
+            let is_same =
+                |it: &&mut Problem| it.code == problem.code && it.subject == problem.subject;
+            match found.iter_mut().find(is_same) {
+                // Successive leader agents notice different losses in one object store.
+                Some(it) if it.code == ProblemCode::HistoryLost && it.text != problem.text => {
+                    it.text = format!("{}; {}", it.text, problem.text);
+                }
+                Some(_) => {}
+                None => found.push(problem),
             }
         }
     }
