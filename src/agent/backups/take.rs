@@ -224,7 +224,10 @@ async fn receive(
     );
     let confirmation = confirmation.map_err(BackupError::member)?;
     // Either may be unavailable, for example after a compaction.
-    let (keys, mut hash) = (keys.ok(), confirmation.hash);
+    let (mut keys, mut hash) = (keys.ok(), confirmation.hash);
+    if keys.is_none() {
+        keys = Box::pin(count_elsewhere(cluster, facts.revision, limit)).await;
+    }
     if hash.is_none() {
         hash = Box::pin(client.hash_at(facts.revision)).await.ok();
     }
@@ -253,6 +256,17 @@ async fn started<T>(
         BackupError::member(format!("the snapshot did not start within {limit:?}"))
     })?;
     Ok(stream::iter(first).chain(messages))
+}
+
+/// Asks any healthy node for the number of keys, in case the sender has left the cluster.
+async fn count_elsewhere(cluster: &AgentContext, revision: i64, limit: Duration) -> Option<u64> {
+    for (_, launch) in sources(cluster).await.ok()? {
+        let Ok(client) = client(cluster, &launch) else { continue };
+        if let Ok(keys) = client.with_request_timeout(limit).count_keys(revision.into()).await {
+            return Some(keys);
+        }
+    }
+    None
 }
 
 fn client(cluster: &AgentContext, launch: &Launch) -> Result<Client, BackupError> {
