@@ -13,8 +13,11 @@ use crate::{
     deletion::Deletion,
     delta::DeltaId,
     id::BackupId,
+    inventory::{FileId, Inventory, ListedLocation},
+    keyring::Keyring,
     kit::RebuildKit,
     manifest::{Manifest, Verified},
+    meter::Meter,
     packed_delta::PackedDelta,
     retention::Evaluated,
     store::Store,
@@ -23,7 +26,74 @@ use crate::{
 /// One cluster's directory, on a disk or in an object store, with write access. Only its first
 /// backup creates it, and no write recreates it once it has disappeared.
 #[derive(Debug, Clone)]
-pub struct Directory(pub Store);
+pub struct Directory(pub(crate) Store);
+
+/// A [`Directory`] and its listing, for changes that depend on the content.
+#[derive(Debug, Clone)]
+pub struct ListedDirectory(pub(crate) ListedLocation);
+
+impl Directory {
+    /// Takes write access. `tests/tidy/owners.rs` lists the callers.
+    #[must_use]
+    pub const fn claim(store: Store) -> Self {
+        Self(store)
+    }
+
+    #[must_use]
+    pub fn with_meter(self, meter: &Meter) -> Self {
+        Self(self.0.with_meter(meter))
+    }
+
+    #[must_use]
+    pub fn with_keyring(self, keyring: Keyring) -> Self {
+        Self(self.0.with_keyring(keyring))
+    }
+
+    /// See [`Store::watched`].
+    #[must_use]
+    pub fn watched(&self) -> Self {
+        Self(self.0.watched())
+    }
+
+    /// A handle that only reads.
+    #[must_use]
+    pub fn store(&self) -> Store {
+        self.0.clone()
+    }
+
+    pub fn listed(&self) -> io::Result<ListedDirectory> {
+        ListedLocation::list(self.store()).map(ListedDirectory)
+    }
+
+    /// Like [`Directory::listed`], with a listing that the caller has.
+    #[must_use]
+    pub fn listed_as(&self, inventory: Inventory) -> ListedDirectory {
+        ListedDirectory(ListedLocation { store: self.store(), inventory })
+    }
+}
+
+impl ListedDirectory {
+    #[must_use]
+    pub fn directory(&self) -> Directory {
+        Directory(self.store.clone())
+    }
+
+    /// Reads a file, and takes it out of use if it is damaged. Returns the damage.
+    ///
+    /// # Errors
+    /// The file cannot be read, or the finding cannot be stored.
+    pub fn scrub(&self, file: FileId, now_ms: u64) -> io::Result<Option<String>> {
+        self.0.scrub(file, now_ms)
+    }
+}
+
+impl Deref for ListedDirectory {
+    type Target = ListedLocation;
+
+    fn deref(&self) -> &ListedLocation {
+        &self.0
+    }
+}
 
 impl Deref for Directory {
     type Target = Store;
@@ -56,6 +126,7 @@ writes! {
     merge_among(known: &mut BTreeMap<DeltaId, u64>, host: &str) -> ();
     set_deltas_aside(after: BackupId, until: BackupId) -> ();
     write_kit(kit: &RebuildKit, writer: &str) -> ();
+    prune_kits(current: &RebuildKit, trusted: &[String]) -> ();
     overwrite_kit(kit: &RebuildKit, writer: &str) -> ();
     write_binary(path: &Path, content: Vec<u8>, writer: &str) -> ();
     put_included(id: BackupId, archive: &[u8]) -> ();

@@ -155,21 +155,6 @@ impl StoredKits<'_> {
         Ok(history)
     }
 
-    /// Deletes old kits that add nothing to `current`, which must have been read back. `trusted` has
-    /// the fingerprints of its CA bundle. Stops at the first failure.
-    pub fn prune(&self, current: &RebuildKit, trusted: &[String]) -> io::Result<()> {
-        for name in self.names.iter().skip(KITS_KEPT).rev().take(KITS_READ_MAX) {
-            let older = match self.read(Some(name)) {
-                Err(error) if is_unusable_kit(&error) => None,
-                read => Some(read?),
-            };
-            if current.supersedes(older.as_ref(), trusted) {
-                self.store.remove_file(&name.to_string())?;
-            }
-        }
-        Ok(())
-    }
-
     /// All files, the newest first. `None` is the fixed file.
     fn in_order(&self) -> Vec<Option<&KitName>> {
         let mut all = Vec::from_iter(self.names.iter().map(Some));
@@ -251,6 +236,22 @@ impl Store {
         let fixed = if copied.is_ok() { digest(&content) } else { self.fixed_kit()?.0 };
         let name = KitName { number, digest: digest(&content), fixed };
         self.put_kit(&name.to_string(), &content, writer)
+    }
+
+    /// Deletes old kits that add nothing to `current`, which must have been read back. `trusted` has
+    /// the fingerprints of its CA bundle. Stops at the first failure.
+    pub(crate) fn prune_kits(&self, current: &RebuildKit, trusted: &[String]) -> io::Result<()> {
+        let kits = self.kits()?;
+        for name in kits.names.iter().skip(KITS_KEPT).rev().take(KITS_READ_MAX) {
+            let older = match kits.read(Some(name)) {
+                Err(error) if is_unusable_kit(&error) => None,
+                read => Some(read?),
+            };
+            if current.supersedes(older.as_ref(), trusted) {
+                self.remove_file(&name.to_string())?;
+            }
+        }
+        Ok(())
     }
 
     /// Like [`Store::write_kit`], but only replaces the file with the fixed name.

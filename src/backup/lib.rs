@@ -69,7 +69,7 @@ pub use compose::{Base, History};
 pub use deletion::{Deletion, Reason, StillNeeded};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
-pub use directory::Directory;
+pub use directory::{Directory, ListedDirectory};
 pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};
 pub use id::{BackupId, IdError, find};
 pub use inventory::{FileId, Inventory, ListedLocation};

@@ -16,6 +16,7 @@ use crate::{
     catalog::Catalog,
     chain::gaps,
     delta::{DeltaId, Position},
+    directory::ListedDirectory,
     free_space::require_free_space,
     id::BackupId,
     inventory::{FileId, ListedLocation},
@@ -31,7 +32,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub struct Refill<'a> {
     /// The directory to refill.
-    pub target: &'a ListedLocation,
+    pub target: &'a ListedDirectory,
     /// All copies. It may include the target.
     pub catalog: &'a Catalog,
     /// The directory's retention rules. Files that they would prune are not fetched.
@@ -75,11 +76,8 @@ impl ListedLocation {
         }
     }
 
-    /// Reads a file, and takes it out of use if it is damaged. Returns the damage.
-    ///
-    /// # Errors
-    /// The file cannot be read, or the finding cannot be stored.
-    pub fn scrub(&self, file: FileId, now_ms: u64) -> io::Result<Option<String>> {
+    /// See [`ListedDirectory::scrub`].
+    pub(crate) fn scrub(&self, file: FileId, now_ms: u64) -> io::Result<Option<String>> {
         let damage = match if_found(self.check(file)) {
             Err(error) if error.kind() == ErrorKind::InvalidData => error.to_string(),
             other => return other.map(|_| None),

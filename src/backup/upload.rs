@@ -33,6 +33,7 @@ use self::{
 use crate::{
     chain::missing,
     delta::DeltaId,
+    directory::Directory,
     id::BackupId,
     inventory::{FileId, Inventory},
     manifest::Manifest,
@@ -125,7 +126,11 @@ impl Uploader {
     /// uploader, from which an upload resumes after a restart. Without `desired`, it neither prunes
     /// nor merges.
     #[must_use]
-    pub fn new(store: Store, desired: Option<BackupSpec>, checkpoint: PathBuf) -> Self {
+    pub fn new(
+        Directory(store): Directory,
+        desired: Option<BackupSpec>,
+        checkpoint: PathBuf,
+    ) -> Self {
         Self {
             store,
             desired,
@@ -205,14 +210,14 @@ impl Uploader {
 
     /// Sends some deltas and one part of a backup, the latest state first, and prunes. After an
     /// error, the next step resumes where this one failed.
-    pub fn step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
+    pub fn step(&mut self, dirs: &[Directory], now_s: u64) -> io::Result<Step> {
         let step = self.step_without_part(dirs, now_s)?;
         let Some(job) = self.next_part() else { return Ok(step) };
         Ok(Step { bytes: step.bytes + self.finish_part(job.run(now_s))?, has_more: true })
     }
 
     /// Like [`Uploader::step`], for a caller that runs [`Uploader::next_part`] concurrently.
-    pub fn step_without_part(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
+    pub fn step_without_part(&mut self, dirs: &[Directory], now_s: u64) -> io::Result<Step> {
         self.try_step(dirs, now_s).inspect_err(|_| self.refresh())
     }
 
@@ -252,9 +257,9 @@ impl Uploader {
         bytes.inspect_err(|_| self.refresh())
     }
 
-    fn try_step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
+    fn try_step(&mut self, dirs: &[Directory], now_s: u64) -> io::Result<Step> {
         self.update_listing()?;
-        let in_turn = dirs.iter().cycle().skip(self.read_failures).take(dirs.len());
+        let in_turn = dirs.iter().cycle().skip(self.read_failures).take(dirs.len()).map(|it| &it.0);
         let dirs = self.directories.list(in_turn)?;
         let next = if self.has_backup_to_send() { None } else { self.next_backup(&dirs)? };
         self.send_verifications(&dirs, now_s)?;

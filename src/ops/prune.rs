@@ -173,7 +173,7 @@ impl<'a> Pruning<'a> {
         for ListedLocation { store, .. } in &own {
             let Some(rules) = rules_for(&self.rules, store) else { continue };
             let location = store.dir().display();
-            match Directory(store.clone()).prune(&rules, self.now_s(), drop) {
+            match Directory::claim(store.clone()).prune(&rules, self.now_s(), drop) {
                 Ok(verdicts) => {
                     reporter.line(&format!("{location}:"));
                     verdicts.lines().for_each(|(_, line)| reporter.line(&line));

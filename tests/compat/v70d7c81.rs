@@ -74,7 +74,7 @@ fn numbered_kits_are_read_in_order_and_continued() {
     assert_eq!((recorded.len(), recorded[0]), (10, newest.written_ms));
     assert!(recorded.is_sorted_by(|newer, older| newer >= older), "{recorded:?}");
 
-    backup::Directory(store.clone()).write_kit(&newest, "host").unwrap();
+    backup::Directory::claim(store.clone()).write_kit(&newest, "host").unwrap();
     assert_eq!(items(&store.dir().join("kits"), |name| name.starts_with("0000000015-")).len(), 1);
 }
 

@@ -19,6 +19,17 @@ const OWNERS: &[(&str, &[&str], &str)] = &[
         &["src/agent/backups/prune.rs", "src/backup/repair.rs"],
         "`Verified::passed`, which needs a verdict",
     ),
+    (
+        "Directory::claim(",
+        &[
+            "src/agent/backups/destination.rs",
+            "src/ops/unmanaged/destination.rs",
+            "src/ops/catalog/loss.rs",
+            "src/ops/migrate/workspace.rs",
+            "src/ops/prune.rs",
+        ],
+        "the agent's or the job's `Destination`",
+    ),
     ("BackupEntry::Verified", &["src/agent/backups/verify.rs"], "`verify::verify`"),
     ("VerificationLevel::Checksums", &["src/agent/status/backups.rs"], "`verdict::Pass::level`"),
     (

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BINARY_BYTES_MAX, Directory, Store, binary_digest};
+use backup::{BINARY_BYTES_MAX, Store, binary_digest};
 use host::{BinaryDigest, BinaryReport};
 use spec::{BackupSpec, Binary, ClusterSpec};
 use supervise::process::FileStamp;
@@ -117,7 +117,9 @@ impl StoredCopy {
         path: &Path,
     ) -> Result<bool, BackupError> {
         let (sha256, bytes) = self.identify(path).await?;
-        let Some(store) = open(cluster, spec, to).await? else { return Ok(false) };
+        let uuid = cluster.control.state().serving_lineage().map(|it| it.uuid.to_string());
+        let Some((desired, uuid)) = spec.backup.as_ref().zip(uuid) else { return Ok(false) };
+        let store = to.open(cluster, desired, (&spec.name, &uuid)).await?;
         let (file, there) = (path.to_owned(), store.clone());
         if run(cluster, &store, move || there.has_binary(&file, &sha256, bytes)).await? {
             (self.missing_since, self.failed) = (None, None);
@@ -133,7 +135,7 @@ impl StoredCopy {
         if let Some((.., cause)) = self.failed.as_ref().filter(|it| Instant::now() < it.1) {
             return Err(io::Error::other(cause.clone()).into());
         }
-        let (file, there) = (path.to_owned(), Directory(store.watched()));
+        let (file, there) = (path.to_owned(), store.watched());
         let written = run(cluster, &store, move || there.write_binary(&file, read(&file)?, &host));
         if let Err(error) = written.await {
             let last = self.failed.as_ref().map(|it| it.0);
@@ -174,22 +176,6 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         ));
     }
     Ok(content)
-}
-
-async fn open(
-    cluster: &AgentContext,
-    spec: &ClusterSpec,
-    to: &Destination,
-) -> Result<Option<Store>, BackupError> {
-    let uuid = cluster.control.state().serving_lineage().map(|it| it.uuid.to_string());
-    let Some((desired, uuid)) = spec.backup.as_ref().zip(uuid) else { return Ok(None) };
-    let disk = cluster.host.settings.disk.clone();
-    Ok(Some(match to {
-        Destination::Directory(dir) => Store::new(disk, dir, &spec.name, &uuid),
-        Destination::Store(url) => {
-            Store::remote(disk, &remote::open(cluster, desired, url).await?.0, &spec.name, &uuid)
-        }
-    }))
 }
 
 /// An object store has its own timeouts, which depend on the progress.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, Catalog, Conflict, Manifest, Meter, Replaced, Store};
+use backup::{BackupId, Catalog, Conflict, Directory, Manifest, Meter, Replaced};
 use host::problem::ProblemCode;
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
@@ -124,9 +124,8 @@ async fn find(
 async fn trusted_backup(dirs: &BackupDirs, suspect: BackupId) -> Option<Manifest> {
     let mut trusted = Vec::new();
     for store in &dirs.stores {
-        let listed = store.clone();
         // An unreadable directory is reported by the repair of that directory.
-        let backups = dirs.work(store.dir(), move || listed.list()).await.unwrap_or_default();
+        let backups = dirs.on(store, |it| it.list()).await.unwrap_or_default();
         let verified = backups.iter().filter(|it| it.is_trusted(dirs.spec.verify));
         trusted.extend(verified.filter_map(|it| it.whole().cloned()));
     }
@@ -158,7 +157,7 @@ async fn replace(dirs: &BackupDirs, backup: &Manifest) -> Result<(), BackupError
 
 async fn replace_in(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     backup: &Manifest,
 ) -> Result<Replaced, BackupError> {
     let catalog = Arc::new(catalog::gather(&dirs.cluster, StoreListing::Cached).await.catalog);

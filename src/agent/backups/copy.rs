@@ -87,8 +87,7 @@ pub(super) async fn fetch_last(
     *dirs.cluster.backups.copying.lock() = Arc::downgrade(&copying);
     let (mut outcome, mut faults) = (Fetched::Nothing, Vec::new());
     for store in &dirs.stores {
-        let (dir, owned) = (store.dir(), store.clone());
-        let fetched = match dirs.work(dir, move || owned.find(id)).await {
+        let fetched = match dirs.on(store, move |it| it.find(id)).await {
             Ok(Some(_)) => {
                 // The host that took the backup shares this directory, or a refill was faster.
                 dirs.remember(store).await;
@@ -107,7 +106,7 @@ pub(super) async fn fetch_last(
         };
         match fetched {
             Ok(fetched) => outcome = fetched,
-            Err(why) => faults.push(format!("{}: {why}", dir.display())),
+            Err(why) => faults.push(format!("{}: {why}", store.dir().display())),
         }
     }
     if faults.is_empty() {
@@ -266,8 +265,7 @@ pub(crate) async fn chunks(
     let dirs = BackupDirs::of(cluster).await?;
     let id = id.parse::<BackupId>().map_err(|error| Status::invalid_argument(error.to_string()))?;
     for store in &dirs.stores {
-        let owned = store.clone();
-        let open = dirs.work(store.dir(), move || {
+        let open = dirs.on(store, move |owned| {
             let found = owned.find(id)?.and_then(|backup| backup.manifest.ok());
             found.map(|it| Ok((serde_json::to_string(&it)?, owned.open(&it)?))).transpose()
         });

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use backup::{Catalog, FileId, ListedLocation, Store};
+use backup::{Catalog, Directory, FileId, ListedDirectory, ListedLocation};
 use control::Entry;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -25,7 +25,7 @@ pub(super) struct ScrubReport {
 /// Reads files, takes the damaged ones out of use, and adds those to the events.
 pub(super) async fn scrub(
     dirs: &BackupDirs,
-    source: &ListedLocation,
+    source: &ListedDirectory,
     files: Vec<FileId>,
 ) -> Result<ScrubReport, BackupError> {
     if files.is_empty() {
@@ -135,11 +135,10 @@ pub(super) async fn examine(
 
 async fn examine_in(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     names: &[String],
 ) -> Result<Vec<String>, BackupError> {
-    let listed = store.clone();
-    let source = dirs.work(store.dir(), move || ListedLocation::list(listed)).await?;
+    let source = dirs.on(store, Directory::listed).await?;
     let mut files = source.inventory.usable_files();
     files.retain(|file| names.contains(&name(*file)));
     let report = scrub(dirs, &source, Vec::from_iter(files)).await?;

@@ -16,7 +16,10 @@ use futures::future::join_all;
 use spec::BackupSpec;
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::error::{BackupError, Failure, Refusal, Transient};
+use super::{
+    destination::in_directory,
+    error::{BackupError, Failure, Refusal, Transient},
+};
 use crate::cluster::AgentContext;
 
 /// The timeout for a quick check. A slower directory is probably on an unreachable file server.
@@ -91,14 +94,14 @@ impl BackupDirs {
         check_usable(cluster, &scratch, None, check).await?;
         let meter = Meter::default();
         let stores =
-            stores.into_iter().map(|it| it.0.with_keyring(keyring.clone()).with_meter(&meter));
+            stores.into_iter().map(|it| it.with_keyring(keyring.clone()).with_meter(&meter));
         Ok(Self {
             cluster: cluster.clone(),
             spec: desired,
             name: spec.name.clone(),
             uuid,
             epoch: lineage.epoch.get(),
-            stores: stores.map(Directory).collect(),
+            stores: stores.collect(),
             meter,
             keyring,
             faults,
@@ -118,6 +121,16 @@ impl BackupDirs {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackupError> {
         self.work_on(dir, 0, work).await
+    }
+
+    /// Like [`BackupDirs::work`], for work on a cluster's subdirectory.
+    pub(super) async fn on<T: Send + 'static>(
+        &self,
+        store: &Directory,
+        work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let owned = store.clone();
+        self.work(store.dir(), move || work(&owned)).await
     }
 
     /// Like [`BackupDirs::work`], with the timeout extended for transferring `bytes`.
@@ -148,10 +161,7 @@ impl BackupDirs {
     /// The manifests of the intact local backups, the latest state first. Unreadable directories
     /// are skipped; the tasks that write to them report the error.
     pub(super) async fn manifests(&self) -> Vec<Manifest> {
-        let results = self.stores.iter().map(|store| {
-            let owned = store.clone();
-            self.work(store.dir(), move || owned.list())
-        });
+        let results = self.stores.iter().map(|store| self.on(store, |it| it.list()));
         let all = join_all(results).await.into_iter().flatten().flatten();
         let mut all: Vec<Manifest> = all.filter_map(|backup| backup.whole().cloned()).collect();
         all.sort_by_key(|manifest| std::cmp::Reverse(manifest.id));
@@ -209,20 +219,6 @@ impl BackupDirs {
     }
 }
 
-/// A cluster's subdirectory in one of `[backup] to`.
-pub(super) fn open(
-    cluster: &AgentContext,
-    desired: &BackupSpec,
-    to: &Path,
-    name: &str,
-    uuid: &str,
-) -> Store {
-    let settings = &cluster.host.settings;
-    let store = Store::new(settings.disk.clone(), to, name, uuid);
-    // A staging directory has no disk of its own that could be unmounted.
-    if desired.is_staging { store } else { store.registered_in(&settings.state_dir) }
-}
-
 /// The cluster's subdirectories in the usable directories, and why the others cannot be used.
 async fn usable_stores(
     cluster: &AgentContext,
@@ -232,8 +228,8 @@ async fn usable_stores(
     check: Check,
 ) -> (Vec<Directory>, Vec<String>) {
     let checked = desired.to.iter().map(|to| async {
-        let store = open(cluster, desired, to, name, uuid);
-        check_usable(cluster, to, Some(store.clone()), check).await.map(|()| Directory(store))
+        let store = in_directory(cluster, desired, to, (name, uuid));
+        check_usable(cluster, to, Some(store.store()), check).await.map(|()| store)
     });
     let checked = join_all(checked).await;
     let faults = checked.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{BackupId, Catalog, FileId, ListedLocation};
+use backup::{BackupId, Catalog, Directory, FileId, ListedLocation};
 
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -74,7 +74,11 @@ async fn run(
     progress.step(format!("reading all copies of backup {id} and of the later deltas")).await;
     let mut errors = Vec::new();
     // The snapshots in object stores are read by the verification.
-    for source in catalog.sources().iter().filter(|source| source.store.bucket().is_some()) {
+    for store in remote::stores(dirs).await.0 {
+        let listed = catalog.sources().iter().find(|it| it.store.dir() == store.dir());
+        let Some(source) = &listed.map(|it| store.listed_as(it.inventory.clone())) else {
+            continue;
+        };
         let report = scrub(dirs, source, later_deltas(source, id).collect()).await?;
         for damage in report.damage {
             progress.note(format!("warning: {damage}")).await;
@@ -193,8 +197,7 @@ async fn check_here(dirs: &BackupDirs, id: BackupId) -> CheckBackupsResponse {
     *dirs.cluster.backups.store_checks.lock() += 1;
     for store in &dirs.stores {
         let checked = async {
-            let listed = store.0.clone();
-            let source = dirs.work(store.dir(), move || ListedLocation::list(listed)).await?;
+            let source = dirs.on(store, Directory::listed).await?;
             let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
             let backup = backups.filter(|it| it.id == id).map(|it| FileId::Backup(it.id));
             let report = scrub(dirs, &source, backup.chain(later_deltas(&source, id)).collect());

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Directory, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, Store, is_unusable_kit};
+use backup::{Directory, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, is_unusable_kit};
 use control::ControlState;
 use host::KitReport;
 use host::problem::ProblemCode;
@@ -160,17 +160,12 @@ async fn update(
     if keyring.recipients().is_empty() {
         return Ok(KitReport::default());
     }
-    let disk = cluster.host.settings.disk.clone();
-    let store = match to {
-        Destination::Directory(dir) if dirs::is_usable(cluster, dir).await.is_err() => {
-            return Ok(KitReport::default());
-        }
-        Destination::Directory(dir) => Store::new(disk, dir, &kit.cluster, &kit.uuid),
-        Destination::Store(url) => {
-            let (bucket, _) = remote::open(cluster, desired, url).await?;
-            Store::remote(disk, &bucket, &kit.cluster, &kit.uuid)
-        }
-    };
+    if let Destination::Directory(dir) = to
+        && dirs::is_usable(cluster, dir).await.is_err()
+    {
+        return Ok(KitReport::default());
+    }
+    let store = to.open(cluster, desired, (&kit.cluster, &kit.uuid)).await?;
     let ca_bundle = certificate_dirs::bundle(cluster, spec);
     if ca_bundle.is_empty() && kit.ca.is_some() {
         return Err(io::Error::other("this host's CA bundle cannot be read").into());
@@ -188,7 +183,7 @@ async fn update(
         Destination::Store(_) => false,
     };
     rewrites.lock().track(&kit, keyring.recipients());
-    let work = move || refresh(&Directory(store.with_keyring(keyring)), &kit, &host, &rewrites);
+    let work = move || refresh(&store.with_keyring(keyring), &kit, &host, &rewrites);
     let is_stored = match to {
         Destination::Directory(_) => dirs::in_dir(cluster, &dir, WRITE_MAX, work).await?,
         Destination::Store(_) => {
@@ -225,9 +220,9 @@ pub(crate) async fn check_stores(cluster: &AgentContext) -> Vec<String> {
             if !desired.include_ca {
                 return Ok((true, loss));
             }
-            let (bucket, _) = remote::open(cluster, desired, url).await?;
-            let store = Store::remote(cluster.host.settings.disk.clone(), &bucket, name, uuid)
-                .with_keyring(dirs::keyring(cluster, desired).await?);
+            let store =
+                Destination::Store(url.clone()).open(cluster, desired, (name, uuid)).await?;
+            let store = store.with_keyring(dirs::keyring(cluster, desired).await?);
             let has_kit = remote::blocking(move || Ok(store.read_kit()?.is_some())).await?;
             Ok::<_, BackupError>((has_kit, loss))
         };
@@ -296,7 +291,7 @@ fn refresh(
     rewrites: &Mutex<Rewrites>,
 ) -> io::Result<bool> {
     // Only a backup creates the directory, because its absence reveals an unmounted disk.
-    if store.is_local() && !store.dir().exists() {
+    if store.is_local() && !store.exists().unwrap_or(false) {
         return Ok(false);
     }
     let stored = store.kits()?;
@@ -326,10 +321,9 @@ fn refresh(
     }
     store.write_kit(&kit, host)?;
     rewrites.lock().count += u32::from(is_disputed);
-    let stored = store.kits()?;
-    let is_stored = stored.newest()?.is_some_and(|found| is_current(found, &kit));
+    let is_stored = store.read_kit()?.is_some_and(|found| is_current(found, &kit));
     let trusted = tls::authority::fingerprints(&kit.ca_bundle);
-    if is_stored && let Err(error) = stored.prune(&kit, &trusted) {
+    if is_stored && let Err(error) = store.prune_kits(&kit, &trusted) {
         // The pruning of backups reports a destination that does not delete.
         tracing::debug!("cannot prune the rebuild kits in {}: {error}", store.dir().display());
     }
@@ -343,12 +337,13 @@ fn is_current(found: RebuildKit, kit: &RebuildKit) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use backup::Store;
     use disk::RealDisk;
 
     use super::*;
 
     fn refresh(store: &Store, kit: &RebuildKit, host: &str) -> io::Result<bool> {
-        super::refresh(&Directory(store.clone()), kit, host, &Mutex::default())
+        super::refresh(&Directory::claim(store.clone()), kit, host, &Mutex::default())
     }
 
     #[test]
@@ -360,7 +355,7 @@ mod tests {
             let store = Store::new(Arc::new(RealDisk), root.path(), "c", "01234567");
             std::fs::create_dir_all(store.dir()).unwrap();
             let keyring = Keyring::for_reading(&RealDisk, &key);
-            (Directory(store.with_keyring(keyring)), Mutex::new(Rewrites::default()))
+            (Directory::claim(store.with_keyring(keyring)), Mutex::new(Rewrites::default()))
         });
         let kits_after = |kit: &RebuildKit| {
             for (store, rewrites) in hosts.iter().cycle().take(12) {
@@ -386,7 +381,8 @@ mod tests {
         let key = root.path().join("key");
         disk::replace(&RealDisk, &key, backup::generate_key().0.as_bytes()).unwrap();
         let plain = Store::new(Arc::new(RealDisk), root.path(), "c", "01234567");
-        let store = Directory(plain.clone().with_keyring(Keyring::for_reading(&RealDisk, &key)));
+        let store =
+            Directory::claim(plain.clone().with_keyring(Keyring::for_reading(&RealDisk, &key)));
         let mut kit = RebuildKit { version: KIT_VERSION, ..RebuildKit::default() };
         assert!(!refresh(&store, &kit, "h").unwrap() && !store.dir().exists());
         std::fs::DirBuilder::new().create(store.dir()).unwrap();

@@ -1,11 +1,12 @@
 //! Opens the spec's object stores with this host's credentials.
 
-use backup::{Directory, Manifest, Store};
+use backup::{Directory, Manifest};
 use bucket::{Bucket, Caveat, Credentials};
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 
 use super::{
+    destination::{Destination, Owner, in_bucket, in_directory},
     dirs::{BackupDirs, read_secret},
     error::{BackupError, Failure},
 };
@@ -37,13 +38,28 @@ pub(super) async fn open(
     blocking(move || Ok((Bucket::open(&url, &credentials)?, credentials))).await
 }
 
+impl Destination {
+    /// A cluster's subdirectory.
+    pub(super) async fn open(
+        &self,
+        cluster: &AgentContext,
+        desired: &BackupSpec,
+        owner: Owner<'_>,
+    ) -> Result<Directory, BackupError> {
+        Ok(match self {
+            Self::Directory(to) => in_directory(cluster, desired, to, owner),
+            Self::Store(url) => in_bucket(cluster, &open(cluster, desired, url).await?.0, owner),
+        })
+    }
+}
+
 pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, BackupError> {
     blocking(move || Ok(bucket.probe().map_err(Failure::Probe)?)).await
 }
 
 /// This cluster's store in a bucket.
-pub(super) fn store(dirs: &BackupDirs, bucket: &Bucket) -> Store {
-    Store::remote(dirs.disk(), bucket, &dirs.name, &dirs.uuid)
+pub(super) fn store(dirs: &BackupDirs, bucket: &Bucket) -> Directory {
+    in_bucket(&dirs.cluster, bucket, (&dirs.name, &dirs.uuid))
         .with_keyring(dirs.keyring.clone())
         .with_meter(&dirs.meter)
 }
@@ -53,7 +69,7 @@ pub(super) async fn stores(dirs: &BackupDirs) -> (Vec<Directory>, Vec<String>) {
     let (mut stores, mut faults) = (Vec::new(), Vec::new());
     for url in &dirs.spec.stores {
         match open(&dirs.cluster, &dirs.spec, url).await {
-            Ok((bucket, _)) => stores.push(Directory(store(dirs, &bucket))),
+            Ok((bucket, _)) => stores.push(store(dirs, &bucket)),
             Err(why) => faults.push(format!("{url}: {why}")),
         }
     }

@@ -8,7 +8,8 @@ use std::{
 };
 
 use backup::{
-    BackupId, Catalog, DeltaId, FileId, ListedLocation, PolledDirectory, Refill, Refilled, Store,
+    BackupId, Catalog, DeltaId, Directory, FileId, ListedLocation, PolledDirectory, Refill,
+    Refilled,
 };
 use host::problem::ProblemCode;
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ const COMPARE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The state of one directory.
 #[derive(Debug, Default)]
-struct Directory {
+struct Tracked {
     polled: PolledDirectory,
     scrub: Scrub,
     /// The intact backups and the holes at the last comparison.
@@ -56,7 +57,7 @@ struct Directory {
 /// Checks and repairs the directories while backups are enabled.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
-    directories: BTreeMap<PathBuf, Directory>,
+    directories: BTreeMap<PathBuf, Tracked>,
     losses: Losses,
 }
 
@@ -96,15 +97,15 @@ impl Periodic for Repair {
     }
 }
 
-impl Directory {
+impl Tracked {
     async fn round(
         &mut self,
         dirs: &BackupDirs,
-        store: &Store,
+        store: &Directory,
         losses: &mut Losses,
     ) -> Result<(), BackupError> {
         let recorded = recorded(dirs);
-        let (listed, cluster) = (store.clone(), dirs.cluster.clone());
+        let (listed, cluster) = (store.store(), dirs.cluster.clone());
         let mut polled = std::mem::take(&mut self.polled);
         let listing = dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
@@ -115,6 +116,7 @@ impl Directory {
         let (stamps, source, polled) =
             listing.await.map_err(|error| error.context("cannot check the backup files"))?;
         self.polled = polled;
+        let source = store.listed_as(source.inventory);
         losses.observe(dirs, &source).await;
         self.unreadable.retain(|file, _| stamps.contains_key(file));
         let mut due = self.scrub.due(&stamps, Instant::now());
@@ -149,7 +151,7 @@ fn recorded(dirs: &BackupDirs) -> Option<BackupId> {
 /// the summary.
 pub(super) async fn refill(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     had: &BTreeSet<BackupId>,
 ) -> Result<(Vec<String>, Option<String>), BackupError> {
     let cluster = &dirs.cluster;
@@ -182,7 +184,7 @@ pub(super) async fn refill(
 #[expect(clippy::redundant_closure_for_method_calls, reason = "a method path fixes the lifetime")]
 async fn copy_missing(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     catalog: &Arc<Catalog>,
 ) -> Result<Refilled, BackupError> {
     let (shared, mut refilled) = (&dirs.cluster.backups, Refilled::default());
@@ -215,7 +217,7 @@ async fn copy_missing(
 
 pub(super) async fn with_refill<T: Send + 'static>(
     dirs: &BackupDirs,
-    store: &Store,
+    store: &Directory,
     catalog: &Arc<Catalog>,
     work: impl FnOnce(&Refill<'_>) -> T + Send + 'static,
 ) -> Result<T, BackupError> {
@@ -226,7 +228,7 @@ pub(super) async fn with_refill<T: Send + 'static>(
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
     let bytes = bytes * dirs.spec.copy_rate.map_or(1, |rate| 1 + BYTES_A_SECOND / rate);
     let done = dirs.work_on(store.dir(), bytes, move || {
-        let target = ListedLocation::list(listed)?;
+        let target = listed.listed()?;
         Ok(work(&Refill {
             target: &target,
             catalog: &catalog,
@@ -241,12 +243,11 @@ pub(super) async fn with_refill<T: Send + 'static>(
 }
 
 /// Withdraws the recorder's warning about a gap whose revisions have all arrived.
-async fn forget_filled_gap(dirs: &BackupDirs, store: &Store, refilled: &[DeltaId]) {
+async fn forget_filled_gap(dirs: &BackupDirs, store: &Directory, refilled: &[DeltaId]) {
     let gap = dirs.cluster.backups.deltas.lock().gap.clone();
     let is_refilled = |after: i64, epoch| refilled.iter().any(|run| run.contains(epoch, after + 1));
     let Some(gap) = gap.filter(|gap| is_refilled(gap.after, gap.needs.epoch)) else { return };
-    let listed = store.clone();
-    let Ok(source) = dirs.work(store.dir(), move || ListedLocation::list(listed)).await else {
+    let Ok(source) = dirs.on(store, |it| ListedLocation::list(it.store())).await else {
         return;
     };
     let start = BackupId { revision: gap.after, ..gap.needs };

@@ -124,9 +124,11 @@ async fn check(
     let (disk, now) = (cluster.host.settings.disk.clone(), Instant::now());
     // The kit's own task uses the host's name for its draft.
     let writer = format!("{}.replaced", cluster.host.name().unwrap_or("local"));
+    let directory = to.open(cluster, desired, (&own.cluster, &own.uuid)).await?;
+    let directory = directory.with_keyring(keyring.clone());
     let work = move |stores: Vec<Store>| {
         let stores = Vec::from_iter(stores.into_iter().map(|it| it.with_keyring(keyring.clone())));
-        examine(&stores, &own, &before, &writer, now)
+        examine(&stores, (&directory, &own), &before, &writer, now)
     };
     match to {
         Destination::Directory(dir) => {
@@ -146,7 +148,7 @@ async fn check(
 /// Finds the relatives among the stores of one destination. Blocks.
 fn examine(
     stores: &[Store],
-    own: &RebuildKit,
+    (directory, own): (&Directory, &RebuildKit),
     before: &Relatives,
     writer: &str,
     now: Instant,
@@ -160,10 +162,9 @@ fn examine(
         relatives.extend(found.map(|it| (store.dir().to_owned(), it)));
     }
     if relatives.values().any(|it| matches!(it, Relative::Successor))
-        && let Some(store) = stores.iter().find(|it| is_own(it))
-        && let Err(error) = touch_kit(&Directory(store.clone()), own.written_ms, writer)
+        && let Err(error) = touch_kit(directory, own.written_ms, writer)
     {
-        tracing::debug!("cannot rewrite the rebuild kit in {}: {error}", store.dir().display());
+        tracing::debug!("cannot rewrite the rebuild kit in {}: {error}", directory.dir().display());
     }
     relatives
 }
@@ -253,7 +254,13 @@ mod tests {
             // The wall clock runs backwards.
             self.kit.written_ms = 1000 - minute;
             let stores = [self.store.clone(), other.store.clone()];
-            self.relatives = examine(&stores, &self.kit, &self.relatives, "h", now);
+            self.relatives = examine(
+                &stores,
+                (&Directory::claim(self.store.clone()), &self.kit),
+                &self.relatives,
+                "h",
+                now,
+            );
             problems("to", &self.relatives, now).pop().map(|it| it.code)
         }
     }
@@ -274,7 +281,7 @@ mod tests {
             let store = Store::new(Arc::new(RealDisk), root, "c", &kit.uuid)
                 .with_keyring(Keyring::for_reading(&RealDisk, &key));
             std::fs::create_dir_all(store.dir()).unwrap();
-            Directory(store.clone()).write_kit(&kit, "h").unwrap();
+            Directory::claim(store.clone()).write_kit(&kit, "h").unwrap();
             Cluster { store, kit, relatives: Relatives::new(), started: Instant::now() }
         })
     }

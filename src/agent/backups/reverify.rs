@@ -46,8 +46,7 @@ impl Queue {
 /// Whether this host has a copy without a verification result.
 async fn is_untested(dirs: &BackupDirs, id: BackupId) -> bool {
     for store in &dirs.stores {
-        let read = store.clone();
-        if let Ok(Some(copy)) = dirs.work(store.dir(), move || read.find(id)).await
+        if let Ok(Some(copy)) = dirs.on(store, move |it| it.find(id)).await
             && copy.verified.is_none()
             && copy.whole().is_some()
         {
@@ -61,8 +60,7 @@ async fn is_untested(dirs: &BackupDirs, id: BackupId) -> bool {
 async fn inconclusive(dirs: &BackupDirs) -> Option<BTreeSet<BackupId>> {
     let mut all = BTreeSet::new();
     for store in &dirs.stores {
-        let read = store.clone();
-        all.extend(dirs.work(store.dir(), move || read.inconclusive()).await.ok()?);
+        all.extend(dirs.on(store, |it| it.inconclusive()).await.ok()?);
     }
     Some(all)
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use backup::{
-    BackupId, Store,
+    BackupId, Directory, Store,
     budget::{Cost, Item, LastingSpace, Part, Point, history, relieve},
 };
 use control::{BackupRecord, Entry};
@@ -133,7 +133,7 @@ impl Tracked {
         &mut self,
         dirs: &BackupDirs,
         volume: &Volume,
-        others: &[Store],
+        others: &[Directory],
         events: &mut Vec<Entry>,
     ) -> Result<(), BackupError> {
         let inputs = (record(dirs), dirs.spec.clone());
@@ -172,7 +172,7 @@ impl Tracked {
         &mut self,
         dirs: &BackupDirs,
         volume: &Volume,
-        others: &[Store],
+        others: &[Directory],
         events: &mut Vec<Entry>,
     ) -> Result<Survey, BackupError> {
         let (shared, mut off_host) = (&dirs.cluster.backups, None::<OffHost>);

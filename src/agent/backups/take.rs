@@ -8,8 +8,8 @@ use std::{
 };
 
 use backup::{
-    BackupId, Content, Directory, Manifest, SnapshotFacts, free_space, read_snapshot,
-    require_free_space, set_v2_keys,
+    BackupId, Content, Manifest, SnapshotFacts, free_space, read_snapshot, require_free_space,
+    set_v2_keys,
 };
 use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, shown_transfer, v2::V2Keys};
 use bytes::Bytes;
@@ -352,7 +352,7 @@ async fn store(
         let dir = store.dir();
         let text = format!("writing the backup to {}", dir.display());
         let (file, draft, to, host) =
-            (file.clone(), draft.clone(), Directory(store.watched()), dirs.host.clone());
+            (file.clone(), draft.clone(), store.watched(), dirs.host.clone());
         let put = dirs.work_on(dir, draft.snapshot.bytes, move || to.put(&file, draft, &host));
         match metered::step(progress, text, &dirs.meter, put).await {
             Ok(manifest) => {
@@ -394,10 +394,7 @@ fn epoch(last: Option<BackupId>, lineage: u64, now: Option<i64>) -> u64 {
 }
 
 async fn is_taken(dirs: &BackupDirs, id: BackupId) -> bool {
-    let results = dirs.stores.iter().map(|store| {
-        let owned = store.clone();
-        dirs.work(store.dir(), move || owned.find(id))
-    });
+    let results = dirs.stores.iter().map(|store| dirs.on(store, move |it| it.find(id)));
     join_all(results).await.iter().any(|found| matches!(found, Ok(Some(_))))
 }
 

@@ -8,7 +8,7 @@ pub(super) mod recheck;
 
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
-use backup::{BackupId, Inventory, ListedLocation, Step, Store, Uploaded, Uploader};
+use backup::{BackupId, Directory, Inventory, ListedLocation, Step, Uploaded, Uploader};
 use bucket::{Bucket, Credentials};
 use host::UploadReport;
 use host::problem::ProblemCode;
@@ -198,8 +198,7 @@ impl Task {
                 let recorded = cluster.backups.deltas.lock();
                 (recorded.until_ms, recorded.revision)
             };
-            let (dirs, now_s) = (checked.1.stores.iter(), cluster.now_ms() / 1000);
-            let dirs = Vec::from_iter(dirs.map(|it| it.0.clone()));
+            let (dirs, now_s) = (checked.1.stores.clone(), cluster.now_ms() / 1000);
             let (step, inventory, has);
             (step, inventory, has, uploader) =
                 Box::pin(run_step(uploader, &mut parts, dirs, now_s, desired.rate)).await?;
@@ -218,7 +217,7 @@ impl Task {
             };
             earliest = step.as_ref().map_or(due, |it| started + time_for(it.bytes, desired.rate));
             self.publish_listing(
-                inventory.map(|inventory| ListedLocation { store: store.clone(), inventory }),
+                inventory.map(|inventory| ListedLocation { store: store.store(), inventory }),
             );
             let has_all = |it: BackupId| it.epoch >= checked.1.epoch && it.revision >= revision;
             let is_complete = step.is_ok() && has.restorable_to.is_some_and(has_all);
@@ -279,7 +278,7 @@ impl Task {
 async fn run_step(
     mut uploader: Box<Uploader>,
     parts: &mut Parts,
-    dirs: Vec<Store>,
+    dirs: Vec<Directory>,
     now_s: u64,
     rate: Option<u64>,
 ) -> Result<(io::Result<Step>, Option<Inventory>, Uploaded, Box<Uploader>), BackupError> {

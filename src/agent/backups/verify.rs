@@ -74,8 +74,8 @@ pub(super) async fn verify(
     let (remote, mut faults) = copies.remote(&dirs).await;
     let mut needs_new_backup = false;
     for store in dirs.stores.iter().chain(&remote) {
-        let (dir, owned) = (store.dir(), store.clone());
-        let (found, known_damage) = match dirs.work(dir, move || owned.find(id)).await {
+        let dir = store.dir();
+        let (found, known_damage) = match dirs.on(store, move |it| it.find(id)).await {
             Ok(None) => {
                 progress.note(format!("{} has no copy of the backup", dir.display())).await;
                 continue;
@@ -142,12 +142,11 @@ async fn mark_verified(
     result: Verified,
     known_damage: Option<String>,
 ) -> Result<(), Fault> {
-    let marked = store.clone();
-    let mark = move || match marked.find(id)?.and_then(|backup| backup.fault) {
+    let mark = move |marked: &Directory| match marked.find(id)?.and_then(|backup| backup.fault) {
         Some(damage) if Some(&damage) != known_damage.as_ref() => Ok(Err(Fault::damaged(damage))),
         _ => marked.note_verified(id, &result).map(Ok),
     };
-    dirs.work(store.dir(), mark).await.map_err(Fault::OfHost)?
+    dirs.on(store, mark).await.map_err(Fault::OfHost)?
 }
 
 /// Stores a failed result, unless the copy was pruned during the verification.
@@ -157,9 +156,10 @@ async fn mark_damaged(
     id: BackupId,
     result: Verified,
 ) -> Result<(), BackupError> {
-    let marked = store.clone();
-    let mark = move || marked.find(id)?.map_or(Ok(()), |_| marked.note_verified(id, &result));
-    dirs.work(store.dir(), mark).await
+    let mark = move |marked: &Directory| {
+        marked.find(id)?.map_or(Ok(()), |_| marked.note_verified(id, &result))
+    };
+    dirs.on(store, mark).await
 }
 
 /// Records an error in the control log, and returns it.
@@ -234,8 +234,7 @@ async fn verify_deltas(
     }
     recorded(cluster, id.revision).await;
     for store in &dirs.stores {
-        let owned = store.clone();
-        let pair = dirs.work(store.dir(), move || {
+        let pair = dirs.on(store, move |owned| {
             let deltas: Vec<_> = owned.deltas()?.into_iter().map(|(id, _)| id).collect();
             let this = owned.find(id)?.and_then(|backup| backup.manifest.ok());
             let mut earlier = owned.list()?.into_iter().filter(|it| {
@@ -261,8 +260,8 @@ async fn verify_deltas(
             // The deltas may come from a corrupt member, and the next regular comparison may be hours away.
             cluster.comparison.is_requested.store(true, Ordering::Relaxed);
             for store in &dirs.stores {
-                let (wrong, base) = (store.clone(), base.id);
-                dirs.work(store.dir(), move || wrong.set_deltas_aside(base, id)).await?;
+                let base = base.id;
+                dirs.on(store, move |it| it.set_deltas_aside(base, id)).await?;
             }
             why
         }

@@ -127,7 +127,7 @@ mod tests {
         let text = "[cluster]\nname = 'c'\n[backup]\nto = '/b'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n";
         let rules = &spec::parse("/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
         let refill = |store: &Store| {
-            let (target, catalog) = (&ListedLocation::list(store.clone()).unwrap(), &catalog);
+            let (target, catalog) = (&crate::Directory(store.clone()).listed().unwrap(), &catalog);
             Refill { target, catalog, rules, recorded: None, floor: 0, host: "h", now_s: 9 }.run()
         };
         let refuses_all = |store: &Store| {

@@ -174,12 +174,13 @@ impl Host {
     fn uploader(&self) -> Uploader {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
         let desired = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
-        let uploader = Uploader::new(self.remote(), Some(desired), "/scratch/checkpoint".into());
+        let uploader =
+            Uploader::new(Directory(self.remote()), Some(desired), "/scratch/checkpoint".into());
         Uploader { listing_wait: Duration::MAX, ..uploader }
     }
 
     fn step(&self, uploader: &mut Uploader) -> io::Result<Step> {
-        uploader.step(std::slice::from_ref(&self.dir), 1_000_000)
+        uploader.step(&[Directory(self.dir.clone())], 1_000_000)
     }
 
     fn upload(&self, uploader: &mut Uploader) -> io::Result<()> {
@@ -478,7 +479,7 @@ fn unreadable_files_are_sent_from_another_directory() {
             }
         }
         let (mut uploader, dirs) = (host.uploader(), [bad, host.dir.clone()]);
-        assert!((0..20).any(|_| uploader.step(&dirs, 1).is_ok_and(|step| !step.has_more)));
+        assert!((0..20).any(|_| uploader.step(&dirs.clone().map(Directory), 1).is_ok_and(|step| !step.has_more)));
         host.assert_restores(&host.first);
     }
 }
@@ -489,7 +490,7 @@ fn deltas_are_sent_and_nothing_is_pruned_while_a_part_is_outstanding() {
     let mut uploader = host.uploader();
     host.upload(&mut uploader).unwrap();
     let second = host.back_up(8);
-    uploader.step_without_part(std::slice::from_ref(&host.dir), 1).unwrap();
+    uploader.step_without_part(&[Directory(host.dir.clone())], 1).unwrap();
     let job = uploader.next_part().unwrap();
 
     let later = Host { memory: host.memory.clone(), ..Host::new(200, 1) };

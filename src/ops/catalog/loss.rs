@@ -154,7 +154,7 @@ pub(crate) fn accept(catalog: &Catalog, id: BackupId) -> Result<(), Failure> {
         );
         return Err(Failure::new(USAGE, text));
     };
-    Directory(source.store.clone()).accept(id).map_err(|error| {
+    Directory::claim(source.store.clone()).accept(id).map_err(|error| {
         let dir = source.store.dir().display();
         Failure::failed(format!(
             "cannot record the acceptance in {dir}: {error}. It needs write access"

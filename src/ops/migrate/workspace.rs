@@ -73,7 +73,7 @@ pub(super) struct Workspace {
 
 impl Workspace {
     pub(super) fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
-        let deltas = Directory(Store::new(disk.clone(), &directory, "source", "deltas"));
+        let deltas = Directory::claim(Store::new(disk.clone(), &directory, "source", "deltas"));
         Self { disk, directory, deltas }
     }
 
@@ -188,7 +188,7 @@ impl Workspace {
         let (disk, file, part) = (&*self.disk, self.copy(), self.directory.join(PART));
         drop(self.begin()?);
         backup::require_free_space(disk, &self.directory, self.copy_bytes()?)?;
-        let deltas = backup::ListedLocation::list(self.deltas.0.clone())?;
+        let deltas = backup::ListedLocation::list(self.deltas.store())?;
         let base = Base { file: &file, epoch: EPOCH, position };
         let catalog = Catalog::new(vec![deltas]);
         catalog.advance_with_leases(disk, base, until, History::Dropped, Some(leases), &part)?;

@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn only_an_intact_copy_with_a_recorded_digest_leaves_no_gap() {
         let (dir, path) = (tempfile::tempdir().unwrap(), Path::new("/opt/etcd"));
-        let store = backup::Directory(Store::new(Arc::new(RealDisk), dir.path(), "c", "01234567"));
+        let store =
+            backup::Directory::claim(Store::new(Arc::new(RealDisk), dir.path(), "c", "01234567"));
         RealDisk.create_dir_all(store.dir()).unwrap();
         let mut digests = Digests::beside(&dir.path().join("c.toml"), &RealDisk).unwrap();
         let lacks = |it: &Digests| matches!(check(path, &store, it), Err(Gap::NotStored { .. }));

@@ -141,7 +141,7 @@ impl<'a> Destination<'a> {
         Ok(Self {
             has_vanished: store.is_local()
                 && store.clone().registered_in(&writer.dir).exists().is_err(),
-            store: Directory(store.with_keyring(keyring).with_meter(meter)),
+            store: Directory::claim(store.with_keyring(keyring).with_meter(meter)),
             siblings,
             writer,
             runner,
@@ -198,7 +198,7 @@ impl<'a> Destination<'a> {
         )
         .with_keyring(store.keyring().clone())
         .with_meter(&environment.meter);
-        let local = if store.is_local() { store } else { &Directory(staging) };
+        let local = if store.is_local() { store } else { &Directory::claim(staging) };
         // This removes the files of an earlier attempt, before the space check.
         local.begin(id, name)?;
         if store.is_local() {
@@ -210,11 +210,10 @@ impl<'a> Destination<'a> {
         local.put(snapshot, draft, name)?;
         if store.is_local() {
             // This record only feeds a warning, so its failure must not cost the backup.
-            store.0.clone().registered_in(&self.writer.dir).remember().unwrap_or_default();
+            store.store().registered_in(&self.writer.dir).remember().unwrap_or_default();
         } else {
-            let mut uploader = Uploader::new(store.0.clone(), None, checkpoint.clone());
-            while retries.run(|| uploader.step(std::slice::from_ref(&local.0), id.at_s))?.has_more {
-            }
+            let mut uploader = Uploader::new(store.clone(), None, checkpoint.clone());
+            while retries.run(|| uploader.step(std::slice::from_ref(local), id.at_s))?.has_more {}
         }
         retries.run(|| {
             let missing =

@@ -23,7 +23,8 @@ use wire::agentpb::{
 
 use crate::{
     backups::{
-        dirs::{self, CHECK_MAX, in_dir, keyring},
+        destination::in_directory,
+        dirs::{CHECK_MAX, in_dir, keyring},
         error::{BackupError, Transient},
         remote,
     },
@@ -145,7 +146,7 @@ async fn list_directory(
     let (host, directory, name) = (cluster.host.clone(), to.to_owned(), scope.cluster.clone());
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     let own = uuid.zip(scope.desired.as_ref());
-    let own = own.map(|(uuid, desired)| dirs::open(cluster, desired, to, &name, &uuid));
+    let own = own.map(|(uuid, desired)| in_directory(cluster, desired, to, (&name, &uuid)).store());
     let summaries = cluster.backups.summaries.clone();
     in_dir(cluster, to, CHECK_MAX, move || {
         host.desired.permits_backup(&directory).map_err(io::Error::other)?;

@@ -32,7 +32,7 @@ pub(super) async fn coverage_of_each(
     detail: Detail,
 ) -> Vec<Result<Option<Coverage>, BackupError>> {
     let listings = dirs.stores.iter().map(|store| {
-        let (listed, cluster) = (store.0.clone(), dirs.cluster.clone());
+        let (listed, cluster) = (store.store(), dirs.cluster.clone());
         dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
             let (deltas, backups) = match cluster
@@ -70,10 +70,7 @@ pub(super) async fn add_to_all(dirs: &BackupDirs, delta: &PackedDelta) -> Vec<St
 
 /// The positions from which recording can continue, in the directory that reaches furthest.
 pub(super) async fn ends(dirs: &BackupDirs) -> Result<Vec<(BackupId, Position)>, BackupError> {
-    let results = dirs.stores.iter().map(|store| {
-        let owned = store.clone();
-        dirs.work(store.dir(), move || owned.ends())
-    });
+    let results = dirs.stores.iter().map(|store| dirs.on(store, |it| it.ends()));
     let (known, faults): (Vec<_>, Vec<_>) =
         join_all(results).await.into_iter().partition(Result::is_ok);
     let furthest = known.into_iter().flatten().max_by_key(|ends| ends.last().map(|(id, _)| *id));
@@ -141,8 +138,7 @@ async fn add(dirs: &BackupDirs, store: &Directory, delta: &PackedDelta) -> Resul
 pub(in crate::backups) async fn last_recorded(dirs: &BackupDirs) -> Option<BackupId> {
     let mut last = None;
     for store in &dirs.stores {
-        let owned = store.clone();
-        let deltas = dirs.work(store.dir(), move || owned.deltas()).await;
+        let deltas = dirs.on(store, |it| it.deltas()).await;
         last = last.max(deltas.ok().and_then(|deltas| Some(deltas.last()?.0.end)));
     }
     last

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, io::ErrorKind};
 
 use backup::{
-    FileId, ListedLocation, Store,
+    Directory, FileId, ListedDirectory, Store,
     budget::{Cost, Part, Point},
 };
 
@@ -12,7 +12,7 @@ use crate::backups::{dirs::BackupDirs, remote};
 
 #[derive(Debug, Default)]
 pub(super) struct OffHost {
-    listings: Vec<ListedLocation>,
+    listings: Vec<ListedDirectory>,
     /// The number of object stores in the spec, including those that could not be listed.
     buckets: usize,
     /// Whether a file was intact when it was read, by the index of its listing.
@@ -23,12 +23,11 @@ pub(super) struct OffHost {
 
 impl OffHost {
     /// Lists the object stores and these directories. A destination that fails holds nothing.
-    pub(super) async fn list(dirs: &BackupDirs, directories: &[Store]) -> Self {
+    pub(super) async fn list(dirs: &BackupDirs, directories: &[Directory]) -> Self {
         let mut found = Self { buckets: dirs.spec.stores.len(), ..Self::default() };
         let (buckets, _) = remote::stores(dirs).await;
-        for store in directories.iter().chain(buckets.iter().map(|it| &it.0)) {
-            let listed = store.clone();
-            match dirs.work(store.dir(), move || ListedLocation::list(listed)).await {
+        for store in directories.iter().chain(&buckets) {
+            match dirs.on(store, Directory::listed).await {
                 Ok(listing) => found.listings.push(listing),
                 Err(error) => tracing::warn!("cannot list {}: {error}", store.dir().display()),
             }
@@ -91,7 +90,10 @@ impl OffHost {
             self.read.insert((index, file), checked.is_none());
             let Some(fault) = checked else { continue };
             // It is no base for deltas either.
-            self.listings[index].inventory.backups.retain(|it| FileId::Backup(it.id) != file);
+            let listing = &mut self.listings[index];
+            let left =
+                listing.inventory.without(|it| it == file && matches!(it, FileId::Backup(_)));
+            *listing = listing.directory().listed_as(left);
             match fault {
                 Ok(damage) => return Some(format!("{}: {damage}", dir.display())),
                 Err(error) => tracing::warn!("cannot read {file} in {}: {error}", dir.display()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use backup::{
-    Deletion, DeltaId, Directory, FileId, ListedLocation, Reason, Revisions,
+    Deletion, DeltaId, FileId, ListedDirectory, ListedLocation, Reason, Revisions,
     budget::{Cost, Item, Part, Point},
     expiring,
 };
@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 6;
 /// `backups.lock`.
 pub(super) async fn remove(
     dirs: &BackupDirs,
-    listings: &[ListedLocation],
+    listings: &[ListedDirectory],
     (points, items): (&[Point], &BTreeSet<Item>),
     off_host: &OffHost,
     events: &mut Vec<Entry>,
@@ -46,10 +46,9 @@ pub(super) async fn remove(
             let is_copy = point.cost(part) == Cost::Copy;
             let reason = if is_copy { Reason::HeldOffHost } else { Reason::Space };
             let files = point.files(part).into_iter().map(|file| Deletion { file, reason });
-            let (from, files, verifies) =
-                (Directory(store.clone()), Vec::from_iter(files), dirs.spec.verify);
-            let work = move || from.delete(&files, verifies, drop);
-            result = dirs.work(store.dir(), work).await;
+            let (files, verifies) = (Vec::from_iter(files), dirs.spec.verify);
+            result =
+                dirs.on(&listing.directory(), move |it| it.delete(&files, verifies, drop)).await;
             if result.is_err() {
                 break;
             }

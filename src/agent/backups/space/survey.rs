@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use backup::{Backup, DeltaId, ListedLocation, Manifest, Store, budget::Budget};
+use backup::{
+    Backup, DeltaId, Directory, ListedDirectory, ListedLocation, Manifest, budget::Budget,
+};
 use parking_lot::Mutex;
 
 use crate::backups::{dirs::BackupDirs, error::BackupError};
@@ -22,7 +24,7 @@ const TEMPORARY_MAX: Duration = Duration::from_secs(60 * 60);
 pub(super) struct Volume {
     /// One of its directories, which names it in messages.
     pub(super) path: PathBuf,
-    pub(super) stores: Vec<Store>,
+    pub(super) stores: Vec<Directory>,
     pub(super) free: u64,
     /// The largest database on it; `None` if no member uses it.
     pub(super) database: Option<u64>,
@@ -34,7 +36,7 @@ pub(super) struct Volume {
 /// The content and the budget of a [`Volume`].
 #[derive(Debug)]
 pub(super) struct Survey {
-    pub(super) listings: Vec<ListedLocation>,
+    pub(super) listings: Vec<ListedDirectory>,
     pub(super) budget: Budget,
     /// Includes the temporary files of a restore, because the budget has room for them.
     pub(super) free: u64,
@@ -67,7 +69,7 @@ pub(super) async fn volumes(dirs: &BackupDirs) -> Vec<Volume> {
             Ok((own, Volume { path, stores, free, database, is_on_host, has_scratch }))
         });
         if let Ok((device, volume)) = measured.await {
-            found.entry(device).or_insert(volume).stores.push(store.0.clone());
+            found.entry(device).or_insert(volume).stores.push(store.clone());
         }
     }
     found.into_values().collect()
@@ -97,7 +99,7 @@ impl Volume {
     }
 
     fn measure(&self, dirs: &BackupDirs, sizes: &DeltaSizes) -> io::Result<Survey> {
-        let listings = self.stores.iter().cloned().map(ListedLocation::list);
+        let listings = self.stores.iter().map(Directory::listed);
         let listings = listings.collect::<io::Result<Vec<_>>>()?;
         // In this order, a deletion by another host in a shared directory cannot hide free space.
         let temporary = if self.has_scratch { temporary_bytes(dirs) } else { 0 };

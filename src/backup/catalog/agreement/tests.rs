@@ -70,7 +70,7 @@ impl Hosts {
         let text = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\nto = '/b'\nkeep-last = 9\n";
         let rules = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap();
         work(&Refill {
-            target: &ListedLocation::list(self.stores[host].clone()).unwrap(),
+            target: &crate::Directory(self.stores[host].clone()).listed().unwrap(),
             catalog: &self.catalog(),
             rules: &rules,
             recorded: Some(BackupId { epoch: 1, revision: LAST, at_s: 0 }),

@@ -12,7 +12,7 @@ fn a_hanging_directory_is_skipped_until_it_responds() {
     let error = uploader.directories.call(&hung, 0, move |_| Ok(blocked.recv())).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut);
 
-    let dirs = [hung, host.dir.clone()];
+    let dirs = [hung, host.dir.clone()].map(Directory);
     assert!(uploader.step(&dirs[..1], 1).unwrap_err().to_string().contains("/hung"));
     assert!((0..20).any(|_| !uploader.step(&dirs, 1).unwrap().has_more));
     host.assert_restores(&host.first);

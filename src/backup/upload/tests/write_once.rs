@@ -111,7 +111,7 @@ fn pruning_keeps_the_last_usable_ca_and_revocation_until_they_are_merged() {
         store.write_kit(next, "h").unwrap();
     }
     let prune = |current: &RebuildKit| {
-        store.kits().unwrap().prune(current, &trusted).unwrap();
+        store.prune_kits(current, &trusted).unwrap();
         store.bucket().unwrap().join("kits").list().unwrap().objects.len()
     };
     assert_eq!(prune(&current), KITS_KEPT + 2);
