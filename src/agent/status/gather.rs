@@ -7,6 +7,7 @@ use futures::future::join_all;
 use host::RaftRole;
 use plan::{Fact, Member, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, host_and_port};
+use tokio::time::{Duration, timeout};
 use wire::agentpb::StoreListing;
 
 use crate::{
@@ -26,6 +27,9 @@ use crate::{
         unmanaged,
     },
 };
+
+/// The longest wait for the object stores.
+const STORES_MAX: Duration = Duration::from_secs(3);
 
 /// Observes the cluster once and builds the status document.
 pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
@@ -120,7 +124,12 @@ async fn list_backups(cluster: &AgentContext, answers: &[HostAnswer]) -> BackupF
     let own = cluster.host.name().unwrap_or_default();
     let others = answers.iter().filter(|answer| answer.host != own && answer.facts.is_ok());
     let others: Vec<String> = others.map(|answer| answer.host.clone()).collect();
-    let found = catalog::gather_from(cluster, &others, StoreListing::Cached, Detail::Summary).await;
+    let list = |stores| Box::pin(catalog::gather_from(cluster, &others, stores, Detail::Summary));
+    let mut found = list(StoreListing::Cached).await;
+    // An agent caches the listing of an object store only while it has a directory to upload from.
+    if record.taken.is_some() && found.catalog.ranges().is_empty() {
+        found = timeout(STORES_MAX, list(StoreListing::Fresh)).await.unwrap_or(found);
+    }
     BackupFacts {
         record,
         recorded_ms,
