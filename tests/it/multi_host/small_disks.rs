@@ -24,6 +24,8 @@ const BACKUPS: u32 = 50;
 fn backups_fit(server: Kind, has_bucket: bool) -> Result<()> {
     let mut hosts = Hosts::with_auth(Profile { disk_mb: Some(1000), ..Profile::of(server) })?;
     let s3 = has_bucket.then(|| hosts.add_bucket()).transpose()?;
+    // A running test restore would hide about 128 MiB of free space.
+    hosts.succeed(&["backup", "create"])?;
     // The servers allocate their logs differently, so the rest of the disk is measured out now.
     for host in &hosts.numbers {
         let excess = hosts.free_bytes(*host)? - RESERVE - 10 * DATABASE_MB * 1_000_000;
