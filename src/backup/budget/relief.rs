@@ -130,14 +130,26 @@ pub fn history(directory: usize, files: &Inventory, rules: &BackupSpec, now_s: u
     points.collect()
 }
 
-/// Selects the least that restores the best reachable goal of the budget. The result is empty if no
-/// deletion would make anything work again.
+/// Selects the least that restores the best reachable goal of the budget. If there is none, only
+/// copies are selected.
 #[must_use]
 pub fn relieve(budget: &Budget, free: u64, points: &[Point]) -> BTreeSet<Item> {
     let mut unmet = budget.goals().take_while(|(goal, _)| free < *goal);
     let found =
         unmet.find_map(|(goal, cost)| select(points, goal - free + budget.gain_min(), cost));
-    found.unwrap_or_default()
+    found.unwrap_or_else(|| copies(budget, free, points))
+}
+
+/// The goals are upper bounds, so a backup or a restore may succeed below them. It must not fail for
+/// the sake of files that an off-host destination holds.
+fn copies(budget: &Budget, free: u64, points: &[Point]) -> BTreeSet<Item> {
+    let mut picks = Vec::new();
+    while let Some(pick) = next_pick(points, &picks, Cost::Copy) {
+        picks.push(pick);
+    }
+    let all = with_orphans(points, &picks);
+    let helps = free < budget.for_work() && total(points, &all) >= budget.gain_min();
+    if helps && !picks.is_empty() { all } else { BTreeSet::new() }
 }
 
 fn select(points: &[Point], bytes: u64, cost_max: Cost) -> Option<BTreeSet<Item>> {

@@ -83,6 +83,16 @@ fn copies_go_first_and_large_deltas_before_backups() {
 }
 
 #[test]
+fn copies_go_even_if_no_goal_is_within_reach_r22() {
+    let mut points = points(&hourly(5, 700));
+    let free = BUDGET.for_recording();
+    assert_eq!(relieve(&BUDGET, free, &points), BTreeSet::new());
+    points[1].backup_cost = Cost::Copy;
+    assert!(free + BUDGET.backup < BUDGET.for_verifying(BUDGET.snapshot));
+    assert_eq!(relieve(&BUDGET, free, &points), [(1, Part::Backup)].into());
+}
+
+#[test]
 fn unsent_deltas_go_only_for_the_member_r22() {
     let mut points = points(&hourly(3, 200 * MIB));
     points[..2].iter_mut().for_each(|it| it.delta_cost = Cost::Unsent);
@@ -185,7 +195,8 @@ proptest! {
             let after = free + total(&points, items);
             BUDGET.goals().filter(|(goal, _)| free < *goal && goal + BUDGET.gain_min() <= after).count()
         };
-        prop_assert!(gone.is_empty() || reached(&gone) > 0);
+        let loses_nothing = gone.iter().all(|it| points[it.0].cost(it.1) == Cost::Copy);
+        prop_assert!(gone.is_empty() || reached(&gone) > 0 || loses_nothing && free < BUDGET.for_work());
         prop_assert_eq!(&with_orphans(&points, &Vec::from_iter(gone.clone())), &gone);
         for item in &gone {
             let cost = points[item.0].cost(item.1);
@@ -194,7 +205,7 @@ proptest! {
             let others = with_orphans(&points, &others);
             // Deltas that go with their backup are only worth keeping together with it.
             let has_orphans = gone.iter().any(|it| it.1 == Part::Deltas && it > item);
-            prop_assert!(others == gone || has_orphans || reached(&others) < reached(&gone));
+            prop_assert!(others == gone || has_orphans || reached(&others) < reached(&gone).max(1));
         }
     }
 

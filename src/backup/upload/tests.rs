@@ -479,7 +479,9 @@ fn unreadable_files_are_sent_from_another_directory() {
             }
         }
         let (mut uploader, dirs) = (host.uploader(), [bad, host.dir.clone()]);
-        assert!((0..20).any(|_| uploader.step(&dirs.clone().map(Directory), 1).is_ok_and(|step| !step.has_more)));
+        assert!((0..20).any(|_| {
+            uploader.step(&dirs.clone().map(Directory), 1).is_ok_and(|step| !step.has_more)
+        }));
         host.assert_restores(&host.first);
     }
 }
