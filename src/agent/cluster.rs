@@ -125,6 +125,11 @@ impl AgentContext {
         })
     }
 
+    #[cfg(test)]
+    pub(crate) fn simulated_network(&self) -> Option<&dyn crate::group::peers::Network> {
+        self.group.as_ref()?.peers.network.as_deref()
+    }
+
     /// The committed spec, or `None` before the first apply.
     ///
     /// # Errors

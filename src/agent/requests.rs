@@ -154,7 +154,7 @@ impl RequestRouter {
             let deadline = Instant::now() + call.timeout();
             let stream = self.to_leader(call.clone(), origin, &requester).await?;
             let relayed = Relayed { call, from: origin, requester, deadline };
-            tokio::spawn(follow::relay(self.clone(), stream, listener, relayed));
+            host::spawn(follow::relay(self.clone(), stream, listener, relayed));
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(lines).map(Ok))))
     }

@@ -2,19 +2,26 @@
 //!
 //! `schedule` injects requests and faults, and `heal` then requires convergence. `world` holds the
 //! true state of the fake hosts, and checks the safety rules against it. A violation is a panic.
+//! `backups` has a schedule of its own, for clusters with keys and backups.
 
 mod advice;
+mod backups;
+mod connections;
 mod etcd;
+mod etcd_server;
 mod executor;
 mod heal;
 mod machine;
 mod network;
 mod node;
 mod operator;
+mod other_files;
 mod patching;
+mod ports;
 mod preparation;
 mod process;
 mod schedule;
+mod storage;
 mod tests;
 mod world;
 
@@ -47,25 +54,30 @@ fn run(seed: u64) -> Report {
 }
 
 fn run_without(seed: u64, withheld: Withheld) -> Report {
-    run_script(seed, withheld, None)
+    run_script(seed, withheld, Script::Changes)
 }
 
-/// Runs a restore with one fault, or else a random schedule.
-fn run_script(
-    seed: u64,
-    withheld: Withheld,
-    restore: Option<(preparation::Moment, preparation::Fault)>,
-) -> Report {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Script {
+    /// Random requests and faults, without backups.
+    Changes,
+    /// A restore with one fault.
+    Restore(preparation::Moment, preparation::Fault),
+    Backups,
+}
+
+fn run_script(seed: u64, withheld: Withheld, script: Script) -> Report {
     // The runtime has no I/O driver, so any use of a real socket panics.
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _context = runtime.enter();
     let spawner = Spawner::default();
-    let world = Arc::new(Mutex::new(World::new(seed, spawner.clone())));
+    let world = Arc::new(Mutex::new(World::new(seed, spawner.clone(), script == Script::Backups)));
     let mut operator = Operator::new(world.clone(), withheld);
     let script = async move {
-        match restore {
-            Some((moment, fault)) => preparation::run(&mut operator, moment, fault).await,
-            None => schedule::run(&mut operator).await,
+        match script {
+            Script::Changes => schedule::run(&mut operator).await,
+            Script::Restore(moment, fault) => preparation::run(&mut operator, moment, fault).await,
+            Script::Backups => return Box::pin(backups::life::run(&mut operator)).await,
         }
         heal::run(&mut operator).await;
     };
@@ -78,12 +90,15 @@ fn run_script(
     });
     let mut world = world.lock();
     // The agents refer back to the world.
-    world.agents.clear();
-    Report {
+    let agents = std::mem::take(&mut world.agents);
+    let report = Report {
         violation: violation.map(|text| format!("{text}\n{}", circumstances(&world))),
         trace: std::mem::take(&mut world.trace),
         coverage: std::mem::take(&mut world.coverage),
-    }
+    };
+    drop(world);
+    drop((agents, spawner.take_all()));
+    report
 }
 
 /// The true state, the history of the advice, and the last status that the operator has read.

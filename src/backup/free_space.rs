@@ -7,7 +7,7 @@ use std::{
 };
 
 use base::{limits::DISK_RESERVE, shown_bytes};
-use disk::{DirItem, Disk, DiskFile, DiskLock, Open};
+use disk::{Attributes, DirItem, Disk, DiskFile, DiskLock, Open};
 use parking_lot::Mutex;
 
 /// A [`WatchedDisk`] checks the free space at least once for this many bytes of a file.
@@ -103,6 +103,10 @@ impl Disk for WatchedDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.disk.exists(path)
+    }
+
+    fn attributes(&self, path: &Path) -> io::Result<Attributes> {
+        self.disk.attributes(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {

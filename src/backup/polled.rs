@@ -2,9 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, Metadata},
     io,
-    path::Path,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -46,8 +44,8 @@ impl PolledDirectory {
         store: Store,
         now: Instant,
     ) -> io::Result<(ListedLocation, Vec<Option<SystemTime>>)> {
-        if self.update(store.dir(), now).is_none() {
-            self.list(store.dir(), now)?;
+        if self.update(&store, now).is_none() {
+            self.list(&store, now)?;
         }
         let mut backups = Vec::new();
         for id in ids(&self.others).into_iter().rev() {
@@ -59,7 +57,7 @@ impl PolledDirectory {
     }
 
     /// Applies the notifications. `None` if a full listing is needed.
-    fn update(&mut self, dir: &Path, now: Instant) -> Option<()> {
+    fn update(&mut self, store: &Store, now: Instant) -> Option<()> {
         let (mut changes, listed) =
             self.watch.take().filter(|(_, listed)| !self.has_links && now < *listed + AGE_MAX)?;
         // Repeat until nothing has changed, so that a merge never looks like a loss.
@@ -74,58 +72,62 @@ impl PolledDirectory {
                 if let Ok(id) = name.parse::<DeltaId>() {
                     self.deltas.remove(&id);
                 }
-                self.add(dir, &name, fs::symlink_metadata(dir.join(&name))).ok()?;
+                let path = store.dir().join(&name);
+                // Only the real file system sends notifications.
+                if path.is_symlink() {
+                    return None;
+                }
+                if let Some(it) =
+                    if_found(store.disk.attributes(&path)).ok()?.filter(|it| !it.is_dir)
+                {
+                    self.add(name, it.len, it.modified);
+                }
             }
         }
         None
     }
 
-    fn list(&mut self, dir: &Path, now: Instant) -> io::Result<()> {
+    fn list(&mut self, store: &Store, now: Instant) -> io::Result<()> {
         let earlier = std::mem::take(self).deltas;
         // Watch first, so that the next poll sees a change during this listing.
-        let changes = (earlier.len() >= WATCHED_DELTAS_MIN).then(|| Changes::watch(dir)).flatten();
-        self.add_all(dir)?;
+        let changes =
+            (earlier.len() >= WATCHED_DELTAS_MIN).then(|| Changes::watch(store.dir())).flatten();
+        self.add_all(store)?;
         // A single listing can miss both the deltas that are being merged and the result.
         let mut found = self.deltas.keys();
         if earlier.is_empty() || !earlier.keys().all(|id| found.any(|it| it == id)) {
-            self.add_all(dir)?;
+            self.add_all(store)?;
         }
         self.watch = changes.map(|changes| (changes, now));
         Ok(())
     }
 
-    fn add_all(&mut self, dir: &Path) -> io::Result<()> {
-        for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
-            let entry = entry?;
-            if let Some(name) = entry.file_name().to_str() {
-                self.add(dir, name, entry.metadata())?;
+    fn add_all(&mut self, store: &Store) -> io::Result<()> {
+        for item in if_found(store.disk.list(store.dir()))?.unwrap_or_default() {
+            self.has_links |= item.is_link;
+            let target = item.is_link.then(|| store.disk.attributes(&item.path).ok()).flatten();
+            match target {
+                Some(it) if !it.is_dir => self.add(item.name, it.len, it.modified),
+                None if !item.is_dir => self.add(item.name, item.len, item.modified),
+                _ => {}
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, dir: &Path, name: &str, found: io::Result<Metadata>) -> io::Result<()> {
-        let Some(mut found) = if_found(found)? else { return Ok(()) };
-        if found.is_symlink() {
-            self.has_links = true;
-            found = fs::metadata(dir.join(name)).unwrap_or(found);
-        }
-        if found.is_dir() {
-            return Ok(());
-        }
+    fn add(&mut self, name: String, bytes: u64, modified: Option<SystemTime>) {
         if let Ok(id) = name.parse() {
-            self.deltas.insert(id, (found.len(), found.modified().ok()));
+            self.deltas.insert(id, (bytes, modified));
         } else {
-            self.others.insert(name.to_owned(), found.len());
+            self.others.insert(name, bytes);
         }
-        Ok(())
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the tests need real files and their notifications")]
 mod tests {
-    use std::{os::unix::fs::symlink, path::PathBuf, sync::Arc};
+    use std::{fs, os::unix::fs::symlink, path::PathBuf, sync::Arc};
 
     use super::*;
     use crate::id::BackupId;

@@ -103,9 +103,19 @@ impl Client {
             endpoint: url.clone(),
             reason: base::ErrorChain(&error).to_string(),
         })?;
-        let (limit, bearer) = (options.request_timeout, Bearer::default());
-        let connections = vec![Connection { url, channel, limit, bearer }];
-        Ok(Self { connections, options, credential: None, logins: Vec::new() })
+        Ok(Self::on_channels([(url, channel)], options))
+    }
+
+    /// Uses existing channels, each with the URL by which errors name it.
+    pub fn on_channels(
+        channels: impl IntoIterator<Item = (String, Channel)>,
+        options: ClientOptions,
+    ) -> Self {
+        let limit = options.request_timeout;
+        let connection =
+            |(url, channel)| Connection { url, channel, limit, bearer: Bearer::default() };
+        let connections = channels.into_iter().map(connection).collect();
+        Self { connections, options, credential: None, logins: Vec::new() }
     }
 
     pub fn endpoints(&self) -> impl Iterator<Item = &str> {

@@ -26,6 +26,7 @@ use std::{
     fmt::Debug,
     io,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 pub use changes::Changes;
@@ -95,6 +96,19 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// # Errors
     /// Every failure other than `NotFound` is an error, never `false`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// Examines a file or directory. Follows symbolic links.
+    ///
+    /// # Errors
+    /// `NotFound`, `Unsupported`, or another I/O error.
+    fn attributes(&self, path: &Path) -> io::Result<Attributes> {
+        let _ = path;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Returns a foreseeable reason why `dir` cannot be created or written to.
+    fn not_writable(&self, dir: &Path) -> Option<String> {
+        let _ = dir;
+        None
+    }
     /// Locks a file exclusively until the guard is dropped, creating it if needed. This is the kind
     /// of lock that etcd takes on WAL files: an open file description lock on Linux.
     ///
@@ -186,6 +200,19 @@ pub struct DirItem {
     /// Last component.
     pub name: String,
     pub is_dir: bool,
+    /// Whether it is a symbolic link. The other fields then describe the link itself.
+    pub is_link: bool,
     /// The length in bytes; 0 for a directory.
     pub len: u64,
+    pub modified: Option<SystemTime>,
+}
+
+/// The result of [`Disk::attributes`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Attributes {
+    /// Identifies the file system.
+    pub device: u64,
+    pub is_dir: bool,
+    pub len: u64,
+    pub modified: Option<SystemTime>,
 }

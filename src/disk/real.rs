@@ -14,7 +14,7 @@ use nix::{
 };
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use crate::{DirItem, Disk, DiskFile, DiskLock, Open};
+use crate::{Attributes, DirItem, Disk, DiskFile, DiskLock, Open};
 
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -45,7 +45,9 @@ impl Disk for RealDisk {
                 path: entry.path(),
                 name: entry.file_name().to_string_lossy().into_owned(),
                 is_dir,
+                is_link: attributes.is_symlink(),
                 len: if is_dir { 0 } else { attributes.len() },
+                modified: attributes.modified().ok(),
             });
         }
         items.sort_by(|a, b| a.name.as_bytes().cmp(b.name.as_bytes()));
@@ -117,6 +119,16 @@ impl Disk for RealDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         path.try_exists()
+    }
+
+    fn attributes(&self, path: &Path) -> io::Result<Attributes> {
+        let found = fs::metadata(path)?;
+        let (device, modified) = (found.dev(), found.modified().ok());
+        Ok(Attributes { device, is_dir: found.is_dir(), len: found.len(), modified })
+    }
+
+    fn not_writable(&self, dir: &Path) -> Option<String> {
+        crate::dir::not_writable(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {

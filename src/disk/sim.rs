@@ -22,7 +22,7 @@ use faults::Faults;
 use random::Random;
 use tree::{NodeId, Tree};
 
-use crate::{DirItem, Disk, DiskFile, DiskLock, Open};
+use crate::{Attributes, DirItem, Disk, DiskFile, DiskLock, Open};
 
 /// An in-memory disk; clones share it.
 #[derive(Clone, Default)]
@@ -73,6 +73,23 @@ impl SimDisk {
     /// Fails each attempt to open this file or to list this directory. Its parent still lists it.
     pub fn fail_open(&self, file: &Path) {
         self.state().faults.unreadable.push(file.to_owned());
+    }
+
+    /// Inverts a durable byte of a file, without changing its modification time.
+    pub fn rot(&self, file: &Path, offset: u64) -> io::Result<()> {
+        let (mut state, offset, mut byte) = (self.state(), position(offset)?, [0]);
+        let node = state.tree.file(file)?;
+        let content = state.tree.content_mut(node);
+        content.read_at(&mut byte, offset);
+        content.write(offset, &[!byte[0]]);
+        content.sync();
+        Ok(())
+    }
+
+    /// Whether the power is off, after [`SimDisk::power_off_after`].
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        self.state().faults.powered().is_err()
     }
 
     /// Limits the total length of all files; `None` removes the limit.
@@ -206,6 +223,12 @@ impl Disk for SimDisk {
         state.tree.exists(path)
     }
 
+    fn attributes(&self, path: &Path) -> io::Result<Attributes> {
+        let state = self.state();
+        state.faults.powered()?;
+        state.tree.attributes(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         drop(self.open(path, Open::Create)?);
         let mut state = self.state();
@@ -283,6 +306,7 @@ impl DiskFile for SimFile {
         let mut state = self.alive_for_writing()?;
         let used = state.used_bytes();
         let State { tree, faults, .. } = &mut *state;
+        tree.touch(self.node);
         let content = tree.content_mut(self.node);
         let grows = (offset + bytes.len()).saturating_sub(content.len());
         let (count, outcome) = faults.write(bytes.len(), grows, used);
@@ -299,6 +323,7 @@ impl DiskFile for SimFile {
         state.faults.change()?;
         let used = state.used_bytes();
         let State { tree, faults, .. } = &mut *state;
+        tree.touch(self.node);
         let content = tree.content_mut(self.node);
         let len = position(bytes)?;
         faults.grow(len.saturating_sub(content.len()), used)?;

@@ -72,7 +72,7 @@ pub use probe::measures::{
     Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters, read_metrics,
 };
 pub use recovery::error::RecoveryError;
-pub use spawn::spawn;
+pub use spawn::{blocking, spawn, spawn_owned};
 pub use start_error::StartError;
 pub use storage::resume::{compress_chunk, decompress_chunk, resuming};
 pub use storage::scratch::clear_member;

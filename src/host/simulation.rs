@@ -14,7 +14,10 @@ use crate::{
     recovery::{promise, rebuild::prepared},
     tasks::{self, error::TaskError},
 };
-pub use crate::{host::machine::Machine, spawn::capture_spawns};
+pub use crate::{
+    host::machine::Machine,
+    spawn::{Captured, capture_spawns},
+};
 
 /// Must be called once, before the host is used.
 pub fn attach(host: &Host, machine: Arc<dyn Machine>) {

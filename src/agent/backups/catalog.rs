@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use backup::{Catalog, ListedLocation};
 use futures::future::join_all;
-use tokio::{runtime::Handle, time::timeout};
+use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
     BackupLocation, DescribeDeltasRequest, DescribeDeltasResponse, ListBackupsRequest,
@@ -117,8 +117,7 @@ async fn gather_paced(
         problems.extend(answer.listing.problems);
         let Some(agent) = answer.agent else { continue };
         for location in &answer.listing.locations {
-            let disk = cluster.host.settings.disk.clone();
-            match AgentFiles::paced(agent.clone(), Handle::current(), disk, location, None, rate) {
+            match AgentFiles::of_other_host(cluster, agent.clone(), location, rate) {
                 Ok(source) => sources.push(source),
                 Err(error) => problems.push(format!("{}: {error}", location.location)),
             }

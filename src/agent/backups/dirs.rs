@@ -213,7 +213,7 @@ impl BackupDirs {
     /// unmounted.
     pub(super) async fn remember(&self, store: &Store) {
         let store = store.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.remember()).await {
+        if let Ok(Err(error)) = host::blocking(move || store.remember()).await {
             tracing::warn!("cannot save the list of backup directories: {error}");
         }
     }
@@ -281,7 +281,10 @@ async fn check_usable(
             }
         }
         backups.map(|it| it.exists()).transpose()?;
-        disk::not_writable(&to).map_or(Ok(()), |why| Err(Failure::NotWritable(why).into()))
+        host.settings
+            .disk
+            .not_writable(&to)
+            .map_or(Ok(()), |why| Err(Failure::NotWritable(why).into()))
     };
     in_dir(cluster, dir, CHECK_MAX, move || Ok(work())).await?
 }
@@ -330,12 +333,12 @@ pub(super) async fn in_dir<T: Send + 'static>(
     };
     let done = async {
         let permit = slots.acquire_owned().await.map_err(io::Error::other)?;
-        let done = tokio::task::spawn_blocking(move || {
+        let done = host::blocking(move || {
             let done = work();
             drop(permit);
             done
         });
-        done.await.map_err(io::Error::other)?
+        done.await?
     };
     let late = |_elapsed| Transient::PathTimeout { path: dir.to_owned(), limit };
     Ok(timeout(limit, done).await.map_err(late)??)

@@ -6,7 +6,6 @@
 use std::{
     collections::BTreeMap,
     io,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -14,17 +13,20 @@ use std::{
 
 use backup::{Directory, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, is_unusable_kit};
 use control::ControlState;
+use disk::Disk;
 use host::KitReport;
 use host::problem::ProblemCode;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use spec::{BackupSpec, ClusterSpec};
-use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
     POLL_INTERVAL, binaries, destination::Destination, dirs, error::BackupError, remote,
-    upload::recheck::find_loss,
+    space::survey::device, upload::recheck::find_loss,
 };
 use crate::{
     admission::Operation,
@@ -50,7 +52,7 @@ const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 
 /// Keeps one task running for each destination, so that a slow one does not delay the others.
 #[derive(Debug, Default)]
-pub(crate) struct Kits(BTreeMap<Destination, AbortOnDropHandle<()>>);
+pub(crate) struct Kits(BTreeMap<Destination, oneshot::Receiver<()>>);
 
 impl Periodic for Kits {
     const NAME: &'static str = "rebuild kit";
@@ -65,15 +67,15 @@ impl Periodic for Kits {
             return Round::Done;
         };
         let all = Destination::all(&desired);
-        self.0.retain(|to, task| all.contains(to) && !task.is_finished());
+        self.0.retain(|to, _| all.contains(to));
         cluster.backups.kits.lock().retain(|name, _| all.iter().any(|to| to.name() == *name));
         for to in all {
             self.0.entry(to.clone()).or_insert_with(|| {
                 let cluster = cluster.clone();
-                AbortOnDropHandle::new(tokio::spawn(async move {
+                host::spawn_owned(async move {
                     let kit = Box::pin(maintain(cluster.clone(), to.clone()));
                     tokio::join!(kit, binaries::maintain(&cluster, &to));
-                }))
+                })
             });
         }
         // The backup schedule reports an unreadable key file.
@@ -176,9 +178,11 @@ async fn update(
         Destination::Directory(to) => {
             let mut own: Vec<PathBuf> = spec.nodes.iter().map(|it| it.data_dir.clone()).collect();
             own.extend(["/".into(), cluster.host.settings.state_dir.clone()]);
-            let path = to.clone();
-            dirs::in_dir(cluster, &dir, WRITE_MAX, move || Ok(shares_file_system(&path, &own)))
-                .await?
+            let (disk, path) = (cluster.host.settings.disk.clone(), to.clone());
+            dirs::in_dir(cluster, &dir, WRITE_MAX, move || {
+                Ok(shares_file_system(&*disk, &path, &own))
+            })
+            .await?
         }
         Destination::Store(_) => false,
     };
@@ -201,10 +205,9 @@ async fn update(
     })
 }
 
-fn shares_file_system(dir: &Path, others: &[PathBuf]) -> bool {
-    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-    let own = dir.ancestors().find_map(device);
-    others.iter().any(|other| device(other) == own)
+fn shares_file_system(disk: &dyn Disk, dir: &Path, others: &[PathBuf]) -> bool {
+    let own = device(disk, dir);
+    others.iter().any(|other| disk.attributes(other).ok().map(|it| it.device) == own)
 }
 
 /// Reads the kit and the newest manifest from each object store now, and lists its deltas. Returns the

@@ -6,6 +6,7 @@ use backup::{Backup, Directory, Evaluated, FileId, Verified};
 use control::BackupRecord;
 use futures::future::join_all;
 use spec::BackupSpec;
+use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use wire::agentpb::{PruneBackupsRequest, PruneBackupsResponse};
 
@@ -117,8 +118,8 @@ pub(crate) async fn prune_on_request(
         Ok::<_, Status>(agent.prune_backups(forwarded(PruneBackupsRequest {})).await?.into_inner())
     });
     // A caller that disconnects must not release the lock while files are being deleted.
-    let shared = cluster.clone();
-    let own = tokio::spawn(async move { Box::pin(prune_here(&shared)).await });
+    let (shared, (sender, own)) = (cluster.clone(), oneshot::channel());
+    host::spawn(async move { drop(sender.send(Box::pin(prune_here(&shared)).await)) });
     let (own, others) = tokio::join!(own, join_all(others));
     let mut report = match own.map_err(|error| Status::internal(error.to_string()))? {
         Err(status) if hosts.is_empty() => return Err(status),

@@ -35,6 +35,10 @@ pub(super) async fn open(
     url: &StoreUrl,
 ) -> Result<(Bucket, Credentials), BackupError> {
     let (credentials, url) = (credentials(cluster, desired, url).await?, url.clone());
+    #[cfg(test)]
+    if let Some(network) = cluster.simulated_network() {
+        return Ok((Bucket::new(url, network.objects()), credentials));
+    }
     blocking(move || Ok((Bucket::open(&url, &credentials)?, credentials))).await
 }
 
@@ -87,5 +91,5 @@ pub(super) async fn manifests(dirs: &BackupDirs) -> Vec<Manifest> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
-    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
+    host::blocking(work).await?
 }

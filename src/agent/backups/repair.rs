@@ -111,7 +111,7 @@ impl Tracked {
             let now = cluster.host.settings.clock.now();
             let poll = |store| polled.poll(store, now);
             let (source, modified) = cluster.backups.summaries.list_with(listed, now, poll)?;
-            Ok((stamps(&source, modified)?, source, polled))
+            Ok((stamps(&*cluster.host.settings.disk, &source, modified)?, source, polled))
         });
         let (stamps, source, polled) =
             listing.await.map_err(|error| error.context("cannot check the backup files"))?;

@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     time::{Duration, SystemTime},
 };
 
 use backup::{FileId, ListedLocation};
+use disk::Disk;
 use tokio::time::Instant;
 
 /// Every file is read at least this often, as far as the rate allows.
@@ -36,6 +37,7 @@ pub(super) struct Scrub {
 
 /// The stamps of all files that are not known to be damaged. `modified` has the times of the deltas.
 pub(super) fn stamps(
+    disk: &dyn Disk,
     source: &ListedLocation,
     modified: Vec<Option<SystemTime>>,
 ) -> io::Result<BTreeMap<FileId, Stamp>> {
@@ -46,8 +48,8 @@ pub(super) fn stamps(
         .map(|(&(id, bytes), modified)| (FileId::Delta(id), Stamp { bytes, modified }))
         .collect();
     for (file, name) in backups {
-        match fs::metadata(source.store.dir().join(name)) {
-            Ok(it) => stamps.insert(file, Stamp { bytes: it.len(), modified: it.modified().ok() }),
+        match disk.attributes(&source.store.dir().join(name)) {
+            Ok(it) => stamps.insert(file, Stamp { bytes: it.len, modified: it.modified }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };

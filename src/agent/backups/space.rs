@@ -4,7 +4,7 @@
 mod off_host;
 mod removal;
 mod report;
-mod survey;
+pub(super) mod survey;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -15,10 +15,9 @@ use host::problem::ProblemCode;
 use sha2::{Digest, Sha256};
 use spec::{BackupSpec, StoreUrl};
 use tokio::{
-    sync::watch,
+    sync::{oneshot, watch},
     time::{Instant, sleep, timeout},
 };
-use tokio_util::task::AbortOnDropHandle;
 
 use self::parts::{PAUSE_MAX, Parts, time_for};
 use super::{
@@ -51,7 +50,7 @@ const STALLS_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Keeps one task running for each object store in the spec.
 #[derive(Debug, Default)]
-pub(crate) struct Uploads(BTreeMap<StoreUrl, AbortOnDropHandle<()>>);
+pub(crate) struct Uploads(BTreeMap<StoreUrl, oneshot::Receiver<()>>);
 
 impl Periodic for Uploads {
     const NAME: &'static str = "uploads";
@@ -66,7 +65,7 @@ impl Periodic for Uploads {
         for url in urls {
             self.0.entry(url.clone()).or_insert_with(|| {
                 let task = Task { cluster: cluster.clone(), url };
-                AbortOnDropHandle::new(tokio::spawn(task.run()))
+                host::spawn_owned(task.run())
             });
         }
         let is_failing = cluster.backups.uploads.lock().values().any(|it| it.failure.is_some());
@@ -126,6 +125,7 @@ impl Task {
             return self.upload(&setup, &bucket, &duty).await;
         }
         tokio::select! {
+            biased;
             done = self.follow(&setup, &bucket, &duty) => done,
             () = Box::pin(failover::monitor(&self.cluster, &self.url, sender)) => Ok(()),
         }

@@ -97,6 +97,14 @@ impl From<Status> for PeerError {
 #[cfg(test)]
 #[tonic::async_trait]
 pub(crate) trait Network: std::fmt::Debug + Send + Sync {
+    /// A connection to an agent. The most frequent calls have their own methods, which are faster.
+    fn channel(&self, host: &str, is_patient: bool) -> Channel;
+    fn objects(&self) -> std::sync::Arc<dyn bucket::Objects>;
+    /// Replaces `AgentFiles`, whose calls block.
+    fn files(
+        &self,
+        location: &wire::agentpb::BackupLocation,
+    ) -> std::sync::Arc<dyn backup::RemoteFiles>;
     async fn handshake(&self, host: &str) -> Result<GreetResponse, PeerError>;
     async fn observe(
         &self,
@@ -120,7 +128,7 @@ pub(crate) struct Peers {
     /// The number of consecutive failed `Look` calls, by address.
     unreachable: Mutex<BTreeMap<String, u32>>,
     #[cfg(test)]
-    network: Option<Box<dyn Network>>,
+    pub(crate) network: Option<Box<dyn Network>>,
 }
 
 impl Peers {
@@ -152,6 +160,10 @@ impl Peers {
     }
 
     fn channel(&self, target: Target<'_>) -> Result<Channel, PeerError> {
+        #[cfg(test)]
+        if let Some(network) = &self.network {
+            return Ok(network.channel(target.host, false));
+        }
         let mut channels = self.channels.lock();
         let key = (target.host.to_owned(), target.address.to_owned());
         if let Some(channel) = channels.get(&key) {
@@ -160,6 +172,14 @@ impl Peers {
         let channel = connection::channel(target, self.dialer.as_ref())?;
         channels.insert(key, channel.clone());
         Ok(channel)
+    }
+
+    fn patient_channel(&self, target: Target<'_>) -> Result<Channel, PeerError> {
+        #[cfg(test)]
+        if let Some(network) = &self.network {
+            return Ok(network.channel(target.host, true));
+        }
+        Ok(connection::patient_channel(target, self.dialer.as_ref())?)
     }
 
     fn client(&self, target: Target<'_>) -> Result<PeersClient<Channel>, PeerError> {
@@ -180,7 +200,7 @@ impl Peers {
         &self,
         target: Target<'_>,
     ) -> Result<AgentClient<Channel>, PeerError> {
-        Ok(AgentClient::new(connection::patient_channel(target, self.dialer.as_ref())?))
+        Ok(AgentClient::new(self.patient_channel(target)?))
     }
 
     pub(crate) async fn handshake(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
@@ -322,7 +342,7 @@ impl Peers {
         request: ImageRequest,
     ) -> Result<Streaming<ImageChunk>, PeerError> {
         // On the shared connection, Raft messages and pings would wait behind the image.
-        let channel = connection::patient_channel(target, self.dialer.as_ref())?;
+        let channel = self.patient_channel(target)?;
         bounded(IMAGE_MAX, PeersClient::new(channel).image(request)).await
     }
 
@@ -332,7 +352,7 @@ impl Peers {
         target: Target<'_>,
         request: BackupRequest,
     ) -> Result<Streaming<BackupChunk>, PeerError> {
-        let channel = connection::patient_channel(target, self.dialer.as_ref())?;
+        let channel = self.patient_channel(target)?;
         bounded(IMAGE_MAX, PeersClient::new(channel).backup(request)).await
     }
 

@@ -198,7 +198,7 @@ impl Work {
         task: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let work = self.clone();
-        tokio::task::spawn_blocking(move || task(&work)).await.map_err(io::Error::other)?
+        host::blocking(move || task(&work)).await?
     }
 
     /// The rows of the log's tail. `None` if no file adds to the committed log, which saves a pass over the image.

@@ -11,7 +11,6 @@ use disk::Disk;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
-    task::spawn_blocking,
     time::{Duration, Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -73,7 +72,7 @@ pub(super) async fn from_own_copies(
     let recipe: SnapshotRecipe = serde_json::from_str(recipe)?;
     let catalog = gather_from(cluster, &[], StoreListing::Omitted, Detail::Files).await.catalog;
     let (disk, to) = (watched_disk(cluster), to.to_owned());
-    spawn_blocking(move || recipe.write(&catalog, &disk, &to).map(drop)).await?
+    host::blocking(move || recipe.write(&catalog, &disk, &to).map(drop)).await?
 }
 
 type Response = Result<BuildSnapshotResponse, Status>;
@@ -88,7 +87,7 @@ pub(crate) async fn build(
     let recipe = recipe.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let (file, owner) = backups::reserve_built(&cluster).await?;
     let (caller, responses) = mpsc::channel(1);
-    tokio::spawn(async move {
+    host::spawn(async move {
         let built = Box::pin(write(&cluster, recipe, &request.locations, &file, &caller)).await;
         let is_built = built.is_ok();
         let built = built.map_err(|error| match error.kind() {
@@ -121,7 +120,7 @@ async fn write(
     let (disk, to, read, started) =
         (watched_disk(cluster), file.to_owned(), catalog.clone(), Instant::now());
     let host = cluster.host.clone();
-    let mut work = spawn_blocking(move || {
+    let mut work = Box::pin(host::blocking(move || {
         disk.left_after(to.parent().unwrap_or(&to), total)?;
         let unknown_leases = recipe.write(&read, &disk, &to)?;
         let (_, content) = read_snapshot(&disk, &to)?;
@@ -138,7 +137,7 @@ async fn write(
                 .map(|it| it.on_host(host.name()))
                 .collect(),
         })
-    });
+    }));
     loop {
         if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
             record_damage(cluster, &catalog).await;

@@ -26,7 +26,7 @@ pub(super) async fn are_in(cluster: &AgentContext, view: &View, file: &Path) -> 
         return false;
     }
     let (disk, file) = (cluster.host.settings.disk.clone(), file.to_owned());
-    let found = tokio::task::spawn_blocking(move || read_v2_keys(&*disk, &file)).await;
+    let found = host::blocking(move || read_v2_keys(&*disk, &file)).await;
     matches!(found, Ok(Ok(Some(_))))
 }
 

@@ -81,6 +81,7 @@ pub(crate) async fn relay(
         // A recovery is no goal. Its leader learns of an interrupt by the end of the stream.
         let is_recovery = matches!(call, Call::Recover(_));
         let passed = tokio::select! {
+            biased;
             passed = pass_lines(&router.cluster, lines, &listener, from) => passed,
             () = listener.closed(), if is_recovery => return,
         };
@@ -177,6 +178,7 @@ async fn pass_lines(
             tokio::time::sleep(LAST_LINE_MAX).await;
         };
         let line = tokio::select! {
+            biased;
             line = lines.next() => line,
             () = replaced, if goal != 0 => None,
             () = listener.closed(), if is_heard => {
@@ -240,6 +242,7 @@ async fn conclude(
     let is_over =
         |state: &std::sync::Arc<ControlState>| state.goal.is_none() || state.goal_number != goal;
     tokio::select! {
+        biased;
         state = states.wait_for(is_over) => match state {
             Ok(state) => verdict(&state, goal),
             Err(_gone) => (Outcome::Failed, "this agent is shutting down; the other agents continue the request".to_owned()),

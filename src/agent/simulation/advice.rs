@@ -61,6 +61,12 @@ pub(super) async fn follow(operator: &mut Operator) {
         assert!(commands < COMMANDS_MAX, "R19: {commands} advised commands do not converge");
         (commands, waited) = (commands + 1, Duration::ZERO);
         operator.world.lock().note_advice(format!("runs `{command}`"));
+        if matches!(command, AdvisedCommand::Restore { .. })
+            && operator.world.lock().storage.is_some()
+        {
+            super::backups::restore::run(operator, commands % operator.size).await;
+            continue;
+        }
         let call = request(operator, command);
         let response = operator.command(call).await;
         operator.world.lock().note_advice(format!("gets: {}", response.text));

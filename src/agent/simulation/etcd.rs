@@ -6,7 +6,10 @@ use client::Member;
 use lineage::{Configuration, EntryId, Reservation};
 use spec::Lineage;
 
-use super::node::{Node, ProcessState};
+use super::{
+    node::{Node, ProcessState},
+    storage::keys::KeySpace,
+};
 
 pub(super) const FIRST_ENTRY: EntryId = EntryId { term: Term::new(1), index: Index::new(1) };
 /// How far a member's reservation is ahead of its log.
@@ -19,6 +22,8 @@ pub(super) struct Generation {
     /// The last acknowledged entry.
     pub(super) last: EntryId,
     pub(super) configurations: Vec<Configuration>,
+    /// It stays empty unless the cluster has backups.
+    pub(super) keys: KeySpace,
 }
 
 pub(super) fn new_member(id: MemberId, peer_urls: &[String]) -> Member {
@@ -44,6 +49,7 @@ impl Generation {
             leader: None,
             last,
             configurations: Vec::new(),
+            keys: KeySpace::default(),
         };
         generation.commit_configuration();
         generation

@@ -4,20 +4,24 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, Wake, Waker},
 };
 
 use futures::{future::BoxFuture, task::AtomicWaker};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::time::{Duration, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// More polls than this at one instant mean that a task never waits.
 const POLLS_MAX: usize = 100_000;
 const SCRIPT: usize = 0;
 
-struct Task {
+pub(super) struct Task {
     /// Cancelled when the process that owns the task crashes.
     owner: CancellationToken,
     future: BoxFuture<'static, ()>,
@@ -25,9 +29,42 @@ struct Task {
 
 /// Queues new tasks for the executor.
 #[derive(Clone, Default)]
-pub(super) struct Spawner(Arc<Mutex<Vec<Task>>>);
+pub(super) struct Spawner {
+    queue: Arc<Mutex<Vec<Task>>>,
+    is_slow: Arc<AtomicBool>,
+}
 
 impl Spawner {
+    /// Makes some blocking work take longer than the agents wait for a directory.
+    pub(super) fn set_slow(&self, is_slow: bool) {
+        self.is_slow.store(is_slow, Ordering::Relaxed);
+    }
+
+    /// Removes the tasks that have not started.
+    pub(super) fn take_all(&self) -> Vec<Task> {
+        std::mem::take(&mut self.queue.lock())
+    }
+
+    /// Runs the work in one piece, after a random delay.
+    fn spawn_blocking(
+        &self,
+        owner: &CancellationToken,
+        work: Box<dyn FnOnce() + Send>,
+        rng: &mut StdRng,
+    ) {
+        let delay_ms = match rng.random_range(0..20) {
+            0 if self.is_slow.load(Ordering::Relaxed) => rng.random_range(500..9000),
+            0..4 => rng.random_range(1..100),
+            _ => 0,
+        };
+        self.spawn(owner, async move {
+            if delay_ms > 0 {
+                sleep(Duration::from_millis(delay_ms)).await;
+            }
+            work();
+        });
+    }
+
     pub(super) fn spawn(
         &self,
         owner: &CancellationToken,
@@ -41,7 +78,7 @@ impl Spawner {
                 () = task => {}
             }
         });
-        self.0.lock().push(Task { owner: owner.clone(), future });
+        self.queue.lock().push(Task { owner: owner.clone(), future });
     }
 }
 
@@ -80,7 +117,7 @@ pub(super) async fn run(seed: u64, spawner: &Spawner, script: BoxFuture<'static,
     let (mut tasks, mut ids) = (BTreeMap::new(), SCRIPT..);
     let poll_all = poll_fn(|context| {
         for _ in 0..POLLS_MAX {
-            for (task, id) in spawner.0.lock().drain(..).zip(&mut ids) {
+            for (task, id) in spawner.take_all().into_iter().zip(&mut ids) {
                 ready.ids.lock().insert(id);
                 tasks.insert(
                     id,
@@ -98,8 +135,11 @@ pub(super) async fn run(seed: u64, spawner: &Spawner, script: BoxFuture<'static,
             let (poll, children) = host::simulation::capture_spawns(|| {
                 task.future.as_mut().poll(&mut Context::from_waker(waker))
             });
-            for child in children {
+            for child in children.tasks {
                 spawner.spawn(&task.owner, child);
+            }
+            for work in children.blocking {
+                spawner.spawn_blocking(&task.owner, work, &mut rng);
             }
             if poll.is_ready() {
                 tasks.remove(&id);

@@ -72,7 +72,9 @@ fn due_replacement(world: &World) -> Option<&str> {
         .filter(|it| world.serving(*it).is_none() && !is_available(&world.nodes[*it]));
     let (Some(index), None) = (down.next(), down.next()) else { return None };
     let node = &world.nodes[index];
-    let is_lost = node.disk.member.is_none() && etcd.voters().any(|it| it.name == node.name);
+    let is_lost = node.disk.member.is_none()
+        && etcd.voters().count() > 1
+        && etcd.voters().any(|it| it.name == node.name);
     let is_suspended = state.paused.is_some()
         || state.deferred.is_some()
         || !state.is_desired(&node.name)

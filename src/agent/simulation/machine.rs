@@ -3,11 +3,16 @@
 mod facts;
 mod tasks;
 
-use std::sync::{Arc, Weak};
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, Weak},
+};
 
 use base::{ClusterId, Epoch, MemberId};
+use client::{Client, ClientOptions};
 use control::{Control, Entry, Task};
-use host::{BoxError, Host, HostFacts, MembershipClient, simulation::Machine};
+use host::{BoxError, Host, HostFacts, MembershipClient, Restored, simulation::Machine};
 use lineage::{Attestation, Blueprint, FenceRequest};
 use rand::RngExt as _;
 use spec::Launch;
@@ -15,8 +20,10 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{
+    connections, etcd_server,
     network::EtcdClient,
     node::ProcessState,
+    ports::Port,
     world::{SharedWorld, delay},
 };
 
@@ -61,6 +68,26 @@ impl Machine for FakeMachine {
         let node = &self.world.lock().nodes[self.index];
         let epoch = node.fence.as_ref().map(|it| it.promised.epoch.max(it.lineage));
         (node.attest(member, request).map_err(|refusal| refusal.to_string()), epoch)
+    }
+
+    fn client_of(&self, members: &[Launch], options: ClientOptions) -> Option<Client> {
+        self.world.lock().storage.as_ref()?;
+        let channels = members.iter().map(|launch| {
+            let name = &launch.environment["ETCD_NAME"];
+            let to = self.world.lock().nodes.iter().position(|it| it.name == *name).unwrap();
+            (name.clone(), connections::channel(&self.world, (self.index, to, Port::Etcd)))
+        });
+        Some(Client::on_channels(channels, options))
+    }
+
+    async fn try_backup(
+        &self,
+        snapshot: &Path,
+        revision: i64,
+        compacted: i64,
+    ) -> io::Result<Restored> {
+        delay(&self.world, 100..2000).await;
+        etcd_server::test_member(&*self.host().settings.disk, snapshot, revision, compacted)
     }
 
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient> {

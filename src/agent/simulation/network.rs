@@ -1,14 +1,20 @@
 //! Calls from an agent to other agents and to etcd, with delays, partitions and lost responses.
 
+use std::sync::Arc;
+
 use base::MemberId;
 use client::{ClientError, Member};
 use host::{HostFacts, MembershipClient, PreparationReport, VoterPreview};
 use rand::RngExt as _;
 use tokio::time::{Duration, sleep};
-use wire::agentpb::{GreetResponse, LookRequest, PrepareDataRequest};
+use tonic::transport::Channel;
+use wire::agentpb::{BackupLocation, GreetResponse, LookRequest, PrepareDataRequest};
 
 use super::{
+    connections,
     etcd::new_member,
+    other_files::OtherHostFiles,
+    ports::Port,
     world::{SharedWorld, World, delay},
 };
 use crate::{
@@ -56,6 +62,26 @@ impl AgentNetwork {
 
 #[tonic::async_trait]
 impl Network for AgentNetwork {
+    fn channel(&self, host: &str, is_patient: bool) -> Channel {
+        let (to, port) = (
+            self.world.lock().index_of(host),
+            if is_patient { Port::PatientAgent } else { Port::Agent },
+        );
+        connections::channel(&self.world, (self.from, to, port))
+    }
+
+    fn objects(&self) -> Arc<dyn bucket::Objects> {
+        Arc::new(self.world.lock().storage().bucket_from(self.from))
+    }
+
+    fn files(&self, location: &BackupLocation) -> Arc<dyn backup::RemoteFiles> {
+        Arc::new(OtherHostFiles {
+            world: self.world.clone(),
+            from: self.from,
+            listed: location.clone(),
+        })
+    }
+
     async fn handshake(&self, host: &str) -> Result<GreetResponse, PeerError> {
         self.call(host, |peer| async move {
             Ok(form_group::handshake(&peer.cluster, &peer.group, false).await)

@@ -1,6 +1,6 @@
 //! A fake host with one `etcd-node`: its process, its data disk and its member record.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicI64};
 
 use base::{ClusterId, Epoch, MemberId};
 use disk::sim::SimDisk;
@@ -71,6 +71,14 @@ pub(super) struct DataDisk {
     pub(super) image: Option<Epoch>,
     pub(super) prepared: Option<Blueprint>,
     pub(super) staged: Option<Blueprint>,
+    /// This member has stored wrong values since this revision.
+    pub(super) corrupt_since: Option<(MemberId, i64)>,
+}
+
+impl DataDisk {
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.corrupt_since.zip(self.member).is_some_and(|((id, _), data)| id == data.member)
+    }
 }
 
 #[derive(Default)]
@@ -80,6 +88,8 @@ pub(super) struct Node {
     pub(super) preference: LeaderPreference,
     /// Counts the reboots.
     pub(super) boots: u32,
+    pub(super) agent_starts: u32,
+    pub(super) clock_ahead_s: Arc<AtomicI64>,
     pub(super) link: Link,
     pub(super) process: ProcessState,
     pub(super) started: Option<Instant>,

@@ -68,6 +68,7 @@ impl Operator {
              recovery = {{ mode = '{mode}', after = '3s', cool-down = '10s', per-day = {REPAIRS_PER_DAY} }}\n",
             self.setting
         );
+        text.extend(world.storage.as_ref().map(|it| it.settings.text()));
         for (node, incarnation) in world.nodes.iter().zip(&self.incarnations).take(self.size) {
             text += &format!(
                 "[[node]]\nname = '{}'\nhost = '{}'\nincarnation = {incarnation}\n",

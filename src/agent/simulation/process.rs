@@ -2,7 +2,10 @@
 
 use std::{
     path::Path,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -18,19 +21,20 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    executor::Spawner,
     machine::FakeMachine,
     network::AgentNetwork,
     node::Link,
     world::{Agent, STATE_DIR, SharedWorld, delay},
 };
 use crate::{
-    background,
+    background, backups,
     cluster::AgentContext,
     group::{
         AgentGroup, joining::Joining, peers::Peers, superseded::Superseded,
         transport::RaftTransport,
     },
-    maintenance::slow_leader::SlowLeader,
+    maintenance::{comparison, slow_leader::SlowLeader},
     reconcile::{REQUESTS_MAX, Reconciler},
     recovery::salvage::FromBackups,
     requests::RequestRouter,
@@ -40,6 +44,12 @@ use crate::{
 #[derive(Debug)]
 struct SimulatedClock {
     started: Instant,
+    ahead_s: Arc<AtomicI64>,
+}
+
+/// The time on a correct clock.
+pub(super) fn wall_ms(since_start: Duration) -> u64 {
+    1_800_000_000_000 + base::millis(since_start)
 }
 
 impl Clock for SimulatedClock {
@@ -48,7 +58,9 @@ impl Clock for SimulatedClock {
     }
 
     fn wall(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_secs(1_800_000_000) + self.started.elapsed()
+        let ahead_ms = 1000 * self.ahead_s.load(Ordering::Relaxed);
+        UNIX_EPOCH
+            + Duration::from_millis(wall_ms(self.started.elapsed()).saturating_add_signed(ahead_ms))
     }
 
     fn sleep(&self, _duration: Duration) {
@@ -65,13 +77,20 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     if world.agents.contains_key(&index) {
         return;
     }
+    world.nodes[index].agent_starts += 1;
     let (nonce, node) = (world.rng.random(), &world.nodes[index]);
     let settings = HostSettings {
         manager: "/simulated/bin/etcd-manager".into(),
         state_dir: STATE_DIR.into(),
         records: "/simulated/records".into(),
-        disk: node.system_disk.clone(),
-        clock: Arc::new(SimulatedClock { started: world.started }),
+        disk: match &world.storage {
+            Some(storage) => storage.disks[index].clone(),
+            None => node.system_disk.clone(),
+        },
+        clock: Arc::new(SimulatedClock {
+            started: world.started,
+            ahead_s: node.clock_ahead_s.clone(),
+        }),
     };
     let (proposer, mut proposals) = mpsc::channel(64);
     let state = world.log.state_at(node.applied).clone();
@@ -99,6 +118,9 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     spawner.spawn(&crashed, host::run_preparations(cluster.host.clone(), salvager.clone()));
     spawner.spawn(&crashed, host::run_tasks(cluster.host.clone(), salvager));
     spawner.spawn(&crashed, follow_log(shared.clone(), index));
+    if world.storage.is_some() {
+        start_backup_tasks(spawner, &crashed, &cluster);
+    }
     if world.has_preference() {
         spawner
             .spawn(&crashed, Box::pin(background::drive(SlowLeader::default(), cluster.clone())));
@@ -111,9 +133,32 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
             shared.lock().propose(index, proposal);
         }
     });
-    world
-        .agents
-        .insert(index, Agent { router: RequestRouter { cluster, requests }, replica, crashed });
+    world.agents.insert(
+        index,
+        Agent {
+            router: RequestRouter { cluster, requests },
+            replica,
+            crashed,
+            channels: [].into(),
+        },
+    );
+}
+
+/// Starts the backup tasks of an agent, as `run` does.
+fn start_backup_tasks(spawner: &Spawner, agent: &CancellationToken, cluster: &Arc<AgentContext>) {
+    macro_rules! periodic {
+        ($($task:ty),*) => {
+            $(spawner.spawn(agent, Box::pin(background::drive(<$task>::default(), cluster.clone())));)*
+        };
+    }
+    periodic!(backups::Schedule, backups::Repair, backups::SpaceBudget, backups::Conflicts);
+    periodic!(
+        backups::RecorderCheck,
+        backups::Uploads,
+        backups::kit::Kits,
+        comparison::ComparisonTask
+    );
+    spawner.spawn(agent, Box::pin(backups::record_deltas(cluster.clone())));
 }
 
 async fn follow_log(world: SharedWorld, index: usize) {

@@ -39,7 +39,7 @@ enum Request {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Fault {
+pub(super) enum Fault {
     Election,
     Interrupt,
     AgentCrash,
@@ -223,7 +223,7 @@ fn send(operator: &mut Operator, request: Request, index: usize) {
     }));
 }
 
-fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
+pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
     let world = &mut *shared.lock();
     world.note(format_args!("fault {fault:?} on host {}", index + 1));
     let node = &mut world.nodes[index];

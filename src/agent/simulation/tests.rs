@@ -5,13 +5,16 @@ use std::{collections::BTreeMap, ops::Range};
 use host::problem::AdvisedCommand;
 
 use super::{
-    Report,
+    Report, Script,
     advice::DEAD_END,
     operator::Withheld,
     preparation::{Fault, Moment},
     run, run_script, run_without,
     world::BUILT_LATE,
 };
+
+/// A failure shows this many lines of its history.
+const HISTORY_LINES: usize = 30;
 
 /// The quick run must reach each of these, or its checks would pass without having been tested.
 const REQUIRED_COVERAGE: [&str; 15] = [
@@ -32,19 +35,23 @@ const REQUIRED_COVERAGE: [&str; 15] = [
     "transfer by preference",
 ];
 
-fn variable(name: &str) -> Option<u64> {
+pub(super) fn variable(name: &str) -> Option<u64> {
     Some(std::env::var_os(name)?.to_str()?.parse().expect("a number"))
 }
 
 /// Returns the number of schedules that reached each situation.
-fn check(seeds: Range<u64>) -> BTreeMap<&'static str, u32> {
+pub(super) fn check(run: fn(u64) -> Report, seeds: Range<u64>) -> BTreeMap<&'static str, u32> {
     let (mut coverage, mut failures) = (BTreeMap::new(), Vec::new());
     for seed in seeds.clone() {
         let report = run(seed);
         if seeds.end - seeds.start == 1 {
             println!("{}", report.trace.join("\n"));
         }
-        failures.extend(report.violation.map(|text| format!("SIM_SEED={seed}: {text}")));
+        if let Some(text) = report.violation {
+            let last = &report.trace[report.trace.len().saturating_sub(HISTORY_LINES)..];
+            failures
+                .push(format!("SIM_SEED={seed}: {text}\nthe last events:\n{}", last.join("\n")));
+        }
         for situation in report.coverage {
             *coverage.entry(situation).or_default() += 1;
         }
@@ -58,23 +65,28 @@ fn check(seeds: Range<u64>) -> BTreeMap<&'static str, u32> {
     coverage
 }
 
-#[test]
-fn schedules_are_safe_and_converge() {
+/// Runs the seeds, and then further ones until each situation has occurred. `SIM_SEED` replaces them.
+pub(super) fn require(run: fn(u64) -> Report, seeds: Range<u64>, situations: &[&str]) {
     if let Some(seed) = variable("SIM_SEED") {
-        check(seed..seed + variable("SIM_COUNT").unwrap_or(1));
+        check(run, seed..seed + variable("SIM_COUNT").unwrap_or(1));
         return;
     }
-    let mut coverage = check(0..50);
+    let mut coverage = check(run, seeds.clone());
     // Any change to the agents changes the runs, so a rare situation may need further seeds.
-    for first in (50..250).step_by(10) {
-        if REQUIRED_COVERAGE.iter().all(|it| coverage.contains_key(it)) {
+    for first in (seeds.end..5 * seeds.end).step_by(5) {
+        if situations.iter().all(|it| coverage.contains_key(it)) {
             break;
         }
-        coverage.extend(check(first..first + 10));
+        coverage.extend(check(run, first..first + 5));
     }
-    for situation in REQUIRED_COVERAGE {
+    for situation in situations {
         assert!(coverage.contains_key(situation), "no schedule reached: {situation}");
     }
+}
+
+#[test]
+fn schedules_are_safe_and_converge() {
+    require(run, 0..50, &REQUIRED_COVERAGE);
 }
 
 #[test]
@@ -110,7 +122,7 @@ fn a_prepared_restore_is_safe_after_a_fault_in_any_phase_r23() {
     ] {
         for seed in 0..3 {
             let Report { violation, coverage, .. } =
-                run_script(seed, |_| false, Some((moment, fault)));
+                run_script(seed, |_| false, Script::Restore(moment, fault));
             let found = (violation, coverage.contains("restore"), coverage.contains(BUILT_LATE));
             assert_eq!(found, (None, completes, rebuilds), "{fault:?} in {moment:?}, seed {seed}");
         }
@@ -119,25 +131,31 @@ fn a_prepared_restore_is_safe_after_a_fault_in_any_phase_r23() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    check_replay(0..5);
+    check_replay(run, 0..5);
 }
 
-fn check_replay(seeds: Range<u64>) {
+pub(super) fn check_replay(run: fn(u64) -> Report, seeds: Range<u64>) {
     for seed in seeds {
-        let (first, second) = (run(seed).trace, run(seed).trace);
+        let [first, second] =
+            [(); 2].map(|()| Vec::from_iter(run(seed).trace.iter().map(|it| without_sizes(it))));
         let difference = first.iter().zip(&second).find(|(first, second)| first != second);
         assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
     }
+}
+
+/// The size of an encrypted file is random.
+fn without_sizes(line: &str) -> String {
+    line.split(", bytes: ").next().unwrap_or_default().to_owned()
 }
 
 #[test]
 fn soak_schedules_are_safe_and_converge() {
     const COUNT: u64 = 3000;
     let first = variable("PROPTEST_RNG_SEED").unwrap_or(0) % (1 << 32) * COUNT;
-    check(first..first + COUNT);
+    check(run, first..first + COUNT);
 }
 
 #[test]
 fn soak_the_same_seed_gives_the_same_run() {
-    check_replay(0..150);
+    check_replay(run, 0..150);
 }

@@ -2,6 +2,7 @@
 //! identified by their index.
 
 mod control_log;
+mod data;
 mod safety;
 mod supervisor;
 
@@ -19,12 +20,15 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use spec::LeaderPreference;
 use tokio::time::{Duration, Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 use self::{control_log::ControlLog, safety::History};
 use super::{
     etcd::Generation,
     executor::Spawner,
     node::{Link, Node},
+    ports::{Connection, Port},
+    storage::Storage,
 };
 use crate::{requests::RequestRouter, status::StatusReport};
 
@@ -40,6 +44,8 @@ pub(super) struct Agent {
     pub(super) router: RequestRouter,
     pub(super) replica: Replica,
     pub(super) crashed: CancellationToken,
+    /// By the called host and its port.
+    pub(super) channels: BTreeMap<(usize, Port), Channel>,
 }
 
 /// The coverage label of a directory that was built while the nodes were stopped.
@@ -55,6 +61,9 @@ pub(super) struct World {
     pub(super) agents: BTreeMap<usize, Agent>,
     pub(super) generations: BTreeMap<Epoch, Generation>,
     pub(super) log: ControlLog,
+    pub(super) connections: Vec<Connection>,
+    /// `None` if the cluster has no backups.
+    pub(super) storage: Option<Storage>,
     history: History,
     pub(super) rounds_since_step: u32,
     /// The number of unfinished patch jobs.
@@ -83,9 +92,10 @@ pub(super) async fn delay(world: &SharedWorld, range_ms: Range<u64>) {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, spawner: Spawner) -> Self {
+    pub(super) fn new(seed: u64, spawner: Spawner, has_backups: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let count = if rng.random_ratio(1, 6) { 5 } else { 3 };
+        let (other_count, rarity) = if has_backups { (1, 3) } else { (5, 6) };
+        let count = if rng.random_ratio(1, rarity) { other_count } else { 3 };
         let mut nodes: Vec<Node> = (1..=count)
             .map(|n| Node {
                 name: format!("n{n}"),
@@ -93,7 +103,7 @@ impl World {
                 ..Node::default()
             })
             .collect();
-        if rng.random_ratio(1, 5) {
+        if !has_backups && rng.random_ratio(1, 5) {
             for preference in [LeaderPreference::Avoid, LeaderPreference::Prefer] {
                 let index = rng.random_range(0..nodes.len());
                 nodes[index].preference = preference;
@@ -101,6 +111,8 @@ impl World {
         }
         Self {
             is_automatic: rng.random_ratio(3, 4),
+            storage: has_backups.then(|| Storage::new(&mut rng, &nodes)),
+            connections: Vec::new(),
             rng,
             spawner,
             started: Instant::now(),
@@ -200,6 +212,7 @@ impl World {
             generation.step(&mut self.nodes);
         }
         self.check_generations();
+        self.break_connections();
         let after = states(self);
         for (node, (_, serves)) in self.nodes.iter_mut().zip(&after) {
             if !serves {
@@ -211,5 +224,6 @@ impl World {
                 agent.router.cluster.host.touch();
             }
         }
+        self.step_storage();
     }
 }

@@ -4,12 +4,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     path::{Component, Path},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use nix::errno::Errno;
 
 use super::{content::Content, random::Random};
-use crate::DirItem;
+use crate::{Attributes, DirItem};
 
 /// Identifies a file or directory independently of its name, like an inode number.
 pub(super) type NodeId = u64;
@@ -23,6 +24,8 @@ pub(super) struct Tree {
     next: NodeId,
     /// Unsynced changes to directory entries, in order.
     pending: Vec<NameChange>,
+    /// The number of writes to each file, which stands for its modification time.
+    writes: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug)]
@@ -47,7 +50,8 @@ impl NameChange {
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { nodes: BTreeMap::from([(ROOT, new_dir())]), next: ROOT + 1, pending: Vec::new() }
+        let nodes = BTreeMap::from([(ROOT, new_dir())]);
+        Self { nodes, next: ROOT + 1, pending: Vec::new(), writes: BTreeMap::new() }
     }
 }
 
@@ -99,16 +103,23 @@ impl Tree {
 
     /// Returns the total length of all files that have a name.
     pub(super) fn bytes(&self) -> u64 {
-        let named: BTreeSet<NodeId> = self
-            .nodes
-            .values()
-            .filter_map(|node| match node {
-                Node::Directory { now, .. } => Some(now.values().copied()),
-                Node::File(_) => None,
-            })
-            .flatten()
-            .collect();
-        named.iter().map(|id| self.len_of(*id)).sum()
+        self.reachable().iter().map(|id| self.len_of(*id)).sum()
+    }
+
+    pub(super) fn touch(&mut self, file: NodeId) {
+        *self.writes.entry(file).or_default() += 1;
+    }
+
+    fn modified(&self, id: NodeId) -> Option<SystemTime> {
+        self.writes
+            .get(&id)
+            .map(|count| UNIX_EPOCH + Duration::from_secs(id) + Duration::from_nanos(*count))
+    }
+
+    pub(super) fn attributes(&self, path: &Path) -> io::Result<Attributes> {
+        let id = self.find(path)?.ok_or(ErrorKind::NotFound)?;
+        let is_dir = matches!(self.nodes[&id], Node::Directory { .. });
+        Ok(Attributes { device: 0, is_dir, len: self.len_of(id), modified: self.modified(id) })
     }
 
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<DirItem>> {
@@ -120,7 +131,9 @@ impl Tree {
                 path: path.join(name),
                 name: name.clone(),
                 is_dir: matches!(self.nodes[id], Node::Directory { .. }),
+                is_link: false,
                 len: self.len_of(*id),
+                modified: self.modified(*id),
             })
             .collect())
     }
@@ -216,10 +229,11 @@ impl Tree {
                 Node::Directory { now, durable } => now.clone_from(durable),
             }
         }
-        self.drop_unreachable();
+        let reachable = self.reachable();
+        self.nodes.retain(|id, _| reachable.contains(id));
     }
 
-    fn drop_unreachable(&mut self) {
+    fn reachable(&self) -> BTreeSet<NodeId> {
         let mut reachable = BTreeSet::new();
         let mut next = vec![ROOT];
         while let Some(id) = next.pop() {
@@ -229,7 +243,7 @@ impl Tree {
                 next.extend(now.values());
             }
         }
-        self.nodes.retain(|id, _| reachable.contains(id));
+        reachable
     }
 
     fn create(&mut self, path: &Path, node: Node) -> io::Result<NodeId> {

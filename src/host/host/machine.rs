@@ -1,12 +1,15 @@
 //! The interface through which the simulator replaces a host's processes, data directories and etcd clients.
 
+use std::{io, path::Path};
+
 use base::{ClusterId, Epoch, MemberId};
+use client::{Client, ClientOptions};
 use control::Task;
 use lineage::{Attestation, Blueprint, FenceRequest};
 use spec::Launch;
 use uuid::Uuid;
 
-use crate::{error::BoxError, membership::MembershipClient, observe::report::HostFacts};
+use crate::{Restored, error::BoxError, membership::MembershipClient, observe::report::HostFacts};
 
 /// A simulated machine. Each method replaces the function of this crate that has the same name.
 #[tonic::async_trait]
@@ -19,6 +22,13 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
         member: MemberId,
         request: &FenceRequest,
     ) -> (Result<Attestation, String>, Option<Epoch>);
+    fn client_of(&self, members: &[Launch], options: ClientOptions) -> Option<Client>;
+    async fn try_backup(
+        &self,
+        snapshot: &Path,
+        revision: i64,
+        compacted: i64,
+    ) -> io::Result<Restored>;
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient>;
     fn transfer_leadership(&self, leader: &Launch, target: MemberId) -> Result<(), BoxError>;
     /// Replaces the prepared data directory, or removes it.

@@ -23,8 +23,8 @@ pub fn client_of(
     options: ClientOptions,
 ) -> Result<Client, ConnectError> {
     #[cfg(feature = "simulation")]
-    if host.machine.get().is_some() {
-        return Err(ConnectError::NoTcpUrl);
+    if let Some(machine) = host.machine.get() {
+        return machine.client_of(members, options).ok_or(ConnectError::NoTcpUrl);
     }
     let urls: Vec<String> = members.iter().filter_map(advertised_url).collect();
     let client = connect(&urls, tls_sources(host, members), options)?;

@@ -1,12 +1,7 @@
 //! Streams a file between agents in chunks, and verifies its length and digest on arrival. Only a
 //! few chunks are in memory at a time.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use base::{ErrorChain, hex};
 use bytes::Bytes;
@@ -15,7 +10,10 @@ use futures::{Stream, StreamExt as _};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use crate::error::BoxError;
+use crate::{
+    error::BoxError,
+    spawn::{blocking, spawn},
+};
 
 const CHUNK_BYTES: usize = 512 * 1024;
 /// Number of chunks buffered between the disk and the network.
@@ -42,8 +40,6 @@ pub enum TransferError {
     DigestMismatch,
     #[error(transparent)]
     Write(#[from] io::Error),
-    #[error(transparent)]
-    Panicked(#[from] tokio::task::JoinError),
 }
 
 /// The chunks of a file.
@@ -57,34 +53,33 @@ pub fn read_chunks(file: Box<dyn DiskFile>, offset: u64) -> Chunks {
 type Encode = fn(Vec<u8>) -> io::Result<Bytes>;
 
 /// Like [`read_chunks`], with each chunk encoded.
-pub(crate) fn read_encoded(file: Box<dyn DiskFile>, offset: u64, encode: Encode) -> Chunks {
-    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::task::spawn_blocking(move || send(&*file, offset, encode, &sender));
+pub(crate) fn read_encoded(file: Box<dyn DiskFile>, mut offset: u64, encode: Encode) -> Chunks {
+    let ((sender, chunks), file) = (mpsc::channel(CHUNKS_AHEAD), Arc::<dyn DiskFile>::from(file));
+    spawn(async move {
+        loop {
+            let file = file.clone();
+            let read = blocking(move || read_chunk(&*file, offset, encode)).await.flatten();
+            let Some(chunk) = read.transpose() else { return };
+            let has_failed = chunk.is_err();
+            offset += chunk.as_ref().map_or(0, |(count, _)| *count);
+            if sender.send(chunk.map(|(_, encoded)| encoded)).await.is_err() || has_failed {
+                return;
+            }
+        }
+    });
     chunks
 }
 
-fn send(
+/// The length and the encoded content of the chunk at `offset`; `None` at the end of the file.
+fn read_chunk(
     file: &dyn DiskFile,
-    mut offset: u64,
+    offset: u64,
     encode: Encode,
-    to: &mpsc::Sender<io::Result<Bytes>>,
-) {
-    loop {
-        let mut chunk = vec![0; CHUNK_BYTES];
-        let count = match file.read_at(&mut chunk, offset) {
-            Ok(count) => count,
-            Err(error) => {
-                // The receiver may be gone.
-                drop(to.blocking_send(Err(error)));
-                return;
-            }
-        };
-        chunk.truncate(count);
-        offset += u64::try_from(count).unwrap_or(u64::MAX);
-        if count == 0 || to.blocking_send(encode(chunk)).is_err() {
-            return;
-        }
-    }
+) -> io::Result<Option<(u64, Bytes)>> {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let count = file.read_at(&mut chunk, offset)?;
+    chunk.truncate(count);
+    (count > 0).then(|| Ok((count as u64, encode(chunk)?))).transpose()
 }
 
 /// Writes a stream to `file`, replacing any content, and syncs it. `expected` is the SHA-256 and
@@ -95,68 +90,77 @@ pub async fn write_chunks<E: Into<BoxError>>(
     mut incoming: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<(String, u64)>,
 ) -> Result<(), TransferError> {
-    let (chunks, written) = mpsc::channel(CHUNKS_AHEAD);
-    let writer = tokio::task::spawn_blocking(move || write(&*disk, &file, written, expected));
-    let mut ended = Ok(());
-    loop {
-        match tokio::time::timeout(STALL, incoming.next()).await {
-            Ok(Some(Ok(chunk))) => {
-                if chunks.send(chunk).await.is_err() {
-                    break;
-                }
-            }
-            Ok(None) => break,
-            Ok(Some(Err(reason))) => {
-                ended = Err(TransferError::Interrupted(reason.into()));
-                break;
-            }
-            Err(_elapsed) => {
-                ended = Err(TransferError::Stalled);
-                break;
+    let (chunks, mut queue) = mpsc::channel(CHUNKS_AHEAD);
+    let receive = async move {
+        loop {
+            let chunk = match tokio::time::timeout(STALL, incoming.next()).await {
+                Ok(Some(Ok(chunk))) => chunk,
+                Ok(Some(Err(reason))) => return Err(TransferError::Interrupted(reason.into())),
+                Ok(None) => return Ok(()),
+                Err(_elapsed) => return Err(TransferError::Stalled),
+            };
+            if chunks.send(chunk).await.is_err() {
+                return Ok(());
             }
         }
-    }
-    drop(chunks);
-    let written = writer.await?;
+    };
+    let write = async move {
+        let file = blocking(move || {
+            disk.open(&file, Open::Create).and_then(|it| it.set_len(0).map(|()| it))
+        })
+        .await??;
+        let mut writer = Box::new(Writer { file, expected, hash: Sha256::new(), offset: 0 });
+        let mut batch = Vec::new();
+        while queue.recv_many(&mut batch, CHUNKS_AHEAD).await > 0 {
+            let batch = std::mem::take(&mut batch);
+            writer =
+                blocking(move || batch.iter().try_for_each(|it| writer.write(it)).map(|()| writer))
+                    .await??;
+        }
+        blocking(move || writer.finish()).await?
+    };
+    let (received, written) = tokio::join!(receive, write);
     // A stream error is more informative than the truncation that it caused.
-    ended?;
-    written
+    received.and(written)
 }
 
-/// Writes the chunks, then verifies and syncs the file.
-fn write(
-    disk: &dyn Disk,
-    file: &Path,
-    mut chunks: mpsc::Receiver<Bytes>,
+struct Writer {
+    file: Box<dyn DiskFile>,
     expected: Option<(String, u64)>,
-) -> Result<(), TransferError> {
-    let file = disk.open(file, Open::Create)?;
-    file.set_len(0)?;
-    let longest = expected.as_ref().map_or(u64::MAX, |(_, bytes)| *bytes);
-    let (mut hash, mut offset) = (Sha256::new(), 0_u64);
-    while let Some(chunk) = chunks.blocking_recv() {
-        let end = offset.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
-        if end > longest {
-            return Err(TransferError::TooLong { expected: longest });
+    hash: Sha256,
+    offset: u64,
+}
+
+impl Writer {
+    fn write(&mut self, chunk: &[u8]) -> Result<(), TransferError> {
+        let end = self.offset.saturating_add(chunk.len() as u64);
+        match self.expected {
+            Some((_, expected)) if end > expected => {
+                return Err(TransferError::TooLong { expected });
+            }
+            Some(_) => self.hash.update(chunk),
+            None => {}
         }
-        if expected.is_some() {
-            hash.update(&chunk);
+        self.file.write_at(chunk, self.offset)?;
+        if end / SYNC_BYTES > self.offset / SYNC_BYTES {
+            self.file.sync()?;
         }
-        file.write_at(&chunk, offset)?;
-        if end / SYNC_BYTES > offset / SYNC_BYTES {
-            file.sync()?;
-        }
-        offset = end;
+        self.offset = end;
+        Ok(())
     }
-    if let Some((sha256, bytes)) = expected {
-        if offset < bytes {
-            return Err(TransferError::Truncated { received: offset, expected: bytes });
+
+    /// Verifies and syncs the file.
+    fn finish(self) -> Result<(), TransferError> {
+        if let Some((sha256, bytes)) = self.expected {
+            if self.offset < bytes {
+                return Err(TransferError::Truncated { received: self.offset, expected: bytes });
+            }
+            if hex(&self.hash.finalize()) != sha256 {
+                return Err(TransferError::DigestMismatch);
+            }
         }
-        if hex(&hash.finalize()) != sha256 {
-            return Err(TransferError::DigestMismatch);
-        }
+        Ok(self.file.sync()?)
     }
-    Ok(file.sync()?)
 }
 
 /// SHA-256 of a file, hexadecimal.

@@ -29,7 +29,7 @@ use wire::agentpb::{
     describe_deltas_response::Span,
 };
 
-use crate::{backups::pace::Pace, group::connection};
+use crate::{backups::pace::Pace, cluster::AgentContext, group::connection};
 
 /// The longest wait for one piece of a file, which shares the link with others.
 const CALL_MAX: Duration = Duration::from_secs(180);
@@ -71,8 +71,26 @@ impl AgentFiles {
         Self::paced(agent, runtime, disk, listed, directories, None)
     }
 
-    /// Like [`Self::source`], with a limit in bytes per second.
-    pub(super) fn paced(
+    /// Like [`Self::source`], for an agent. `rate` is a limit in bytes per second.
+    pub(super) fn of_other_host(
+        cluster: &AgentContext,
+        agent: AgentClient<Channel>,
+        listed: &BackupLocation,
+        rate: Option<u64>,
+    ) -> Result<ListedLocation, serde_json::Error> {
+        let disk = cluster.host.settings.disk.clone();
+        #[cfg(test)]
+        if let Some(network) = cluster.simulated_network() {
+            let store = Store::through_agent(disk, &listed.location, network.files(listed));
+            return Ok(ListedLocation {
+                store,
+                inventory: serde_json::from_str(&listed.inventory)?,
+            });
+        }
+        Self::paced(agent, Handle::current(), disk, listed, None, rate)
+    }
+
+    fn paced(
         agent: AgentClient<Channel>,
         runtime: Handle,
         disk: Arc<dyn Disk>,

@@ -59,6 +59,7 @@ pub(super) async fn coverage_of_each(
 pub(super) async fn add_to_all(dirs: &BackupDirs, delta: &PackedDelta) -> Vec<String> {
     let added = dirs.stores.iter().map(|store| async move {
         let added = tokio::select! {
+            biased;
             added = add(dirs, store, delta) => added,
             // The next delta waits for this one, in the other directories too.
             hung = dirs.until_hung(store), if dirs.stores.len() > 1 => Err(hung),

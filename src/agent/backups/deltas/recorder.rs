@@ -66,13 +66,15 @@ impl<'a> Recorder<'a> {
     pub(super) async fn run(&self) -> Result<Option<Break>, BackupError> {
         let receive = async {
             let cause = tokio::select! {
-                cause = Box::pin(self.watcher.follow()) => Some(cause),
+                biased;
                 () = self.until_outdated() => None,
+                cause = Box::pin(self.watcher.follow()) => Some(cause),
             };
             self.stopped.cancel();
             Ok(cause)
         };
         tokio::select! {
+            biased;
             ended = futures::future::try_join(receive, self.store()) => ended.map(|(cause, ())| cause),
             never = self.look_up_leases() => match never {},
         }

@@ -1,7 +1,7 @@
 //! The recorder's findings that must survive a restart of the agent. Each is a file in the state
 //! directory, and holds only for the cluster generation in which it was written.
 
-use std::{collections::BTreeMap, io, marker::PhantomData, path::PathBuf};
+use std::{collections::BTreeMap, marker::PhantomData, path::PathBuf};
 
 use backup::BackupId;
 use base::Epoch;
@@ -59,8 +59,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Send + Sync + 'static> Saved<
             Content { version: VERSION, cluster: lineage.uuid, epoch: lineage.epoch, value };
         let (disk, file) = (settings.disk.clone(), settings.state_dir.join(self.0));
         let write = move || disk::replace_checked(&*disk, &file, &serde_json::to_vec(&content)?);
-        let written =
-            tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(io::Error::other(it)));
+        let written = host::blocking(write).await.flatten();
         let warning = |error| format!("cannot write {} in the state directory: {error}", self.0);
         cluster.tasks.set_warning(
             "deltas",

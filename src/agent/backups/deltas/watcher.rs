@@ -208,6 +208,7 @@ impl<'a> Watcher<'a> {
         };
         let is_own = self.cluster.host.keeps(&connection.endpoint.node);
         tokio::select! {
+            biased;
             interruption = self.receive(watch, first) => interruption,
             interruption = self.monitor(connection) => interruption,
             next = Box::pin(to_own_member(self.cluster, self.endpoints, || self.revision())), if !is_own => {

@@ -2,8 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
-    os::unix::fs::MetadataExt as _,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -12,6 +11,7 @@ use std::{
 use backup::{
     Backup, DeltaId, Directory, ListedDirectory, ListedLocation, Manifest, budget::Budget,
 };
+use disk::Disk;
 use parking_lot::Mutex;
 
 use crate::backups::{dirs::BackupDirs, error::BackupError};
@@ -49,8 +49,9 @@ pub(super) struct Survey {
 /// The uncompressed sizes of a directory's recent deltas.
 pub(super) type DeltaSizes = Arc<Mutex<BTreeMap<DeltaId, u64>>>;
 
-fn device(path: &Path) -> Option<u64> {
-    path.ancestors().find_map(|it| fs::metadata(it).ok()).map(|it| it.dev())
+/// The file system that a path is on, or would be created on.
+pub(in crate::backups) fn device(disk: &dyn Disk, path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|it| disk.attributes(it).ok()).map(|it| it.device)
 }
 
 /// Groups the backup directories by file system. One that cannot be measured has no backup yet, or is
@@ -61,8 +62,8 @@ pub(super) async fn volumes(dirs: &BackupDirs) -> Vec<Volume> {
         let (path, scratch, disk) = (store.dir().to_owned(), dirs.scratch.clone(), dirs.disk());
         let members = member_dirs(dirs);
         let measured = dirs.work(store.dir(), move || {
-            let (own, free) = (fs::metadata(&path)?.dev(), disk.free_bytes(&path)?);
-            let is_here = |path: &Path| device(path) == Some(own);
+            let (own, free) = (disk.attributes(&path)?.device, disk.free_bytes(&path)?);
+            let is_here = |path: &Path| device(&*disk, path) == Some(own);
             let database = members.iter().filter(|it| is_here(&it.0)).map(|it| it.1).max();
             let is_on_host = database.is_some() || is_here(Path::new("/"));
             let (stores, has_scratch) = (Vec::new(), is_here(&scratch));
@@ -147,9 +148,8 @@ fn written_after(listing: &ListedLocation, backups: &[&Manifest], sizes: &DeltaS
 /// The size of the snapshots that a restore is building or receiving.
 fn temporary_bytes(dirs: &BackupDirs) -> u64 {
     let oldest = dirs.cluster.host.settings.clock.wall() - TEMPORARY_MAX;
-    let files = fs::read_dir(&dirs.scratch).into_iter().flatten().flatten();
-    let of_restore = |name: &str| name.starts_with("upload-") || name.starts_with("restore-");
-    let files = files.filter(|it| of_restore(&it.file_name().to_string_lossy()));
-    let files = files.filter_map(|it| it.metadata().ok());
-    files.filter(|it| it.modified().is_ok_and(|at| at > oldest)).map(|it| it.len()).sum()
+    let files = dirs.disk().list(&dirs.scratch).unwrap_or_default().into_iter();
+    let files =
+        files.filter(|it| it.name.starts_with("upload-") || it.name.starts_with("restore-"));
+    files.filter(|it| it.modified > Some(oldest)).map(|it| it.len).sum()
 }

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 
 use backup::{PartJob, PartOutcome};
 use tokio::{
-    task::JoinHandle,
+    sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 
@@ -18,7 +18,7 @@ const TIMEOUTS_TOLERATED: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Parts {
-    running: Option<JoinHandle<Result<PartOutcome, BackupError>>>,
+    running: Option<oneshot::Receiver<Result<PartOutcome, BackupError>>>,
     /// A result that the uploader has not received yet.
     outcome: Option<PartOutcome>,
     started: Option<Instant>,
@@ -38,7 +38,7 @@ impl Parts {
 
     pub(super) fn start(&mut self, job: PartJob, now_s: u64) {
         self.started = Some(Instant::now());
-        self.running = Some(tokio::spawn(remote::blocking(move || Ok(job.run(now_s)))));
+        self.running = Some(host::spawn_owned(remote::blocking(move || Ok(job.run(now_s)))));
     }
 
     /// Waits for at most `limit`. Returns whether a part has finished or become due.
@@ -53,7 +53,7 @@ impl Parts {
     }
 
     pub(super) async fn take_outcome(&mut self) -> Result<Option<PartOutcome>, BackupError> {
-        if self.running.as_ref().is_some_and(JoinHandle::is_finished) {
+        if self.running.as_ref().is_some_and(|it| !it.is_empty()) {
             self.wait(Duration::ZERO).await?;
         }
         Ok(self.outcome.take())

@@ -111,6 +111,7 @@ impl FakeMachine {
                     return Err("the log is not the one that was chosen".into());
                 }
                 node.disk.image = Some(choice.lineage.epoch);
+                world.take_image(self.index, choice)?;
                 output.text = serde_json::to_string(&ImageFacts::simulated())?;
             }
             Task::Stage { attempt, choice, from_host, members, .. } => {

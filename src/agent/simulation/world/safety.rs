@@ -88,7 +88,9 @@ impl World {
             }
             Entry::Recovery(RecoveryEntry::Open { lineage, .. }) => {
                 self.check_opening(state.recovery.as_ref().unwrap(), lineage);
-                self.generations.insert(lineage.epoch, Generation::new(lineage));
+                let keys = self.keys_of_image(lineage.epoch).unwrap_or_default();
+                self.generations
+                    .insert(lineage.epoch, Generation { keys, ..Generation::new(lineage) });
             }
             _ => {}
         }

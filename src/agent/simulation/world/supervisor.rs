@@ -2,6 +2,7 @@
 
 use lineage::Fence;
 use plan::DataDir;
+use rand::RngExt as _;
 use spec::{Launch, Lineage};
 use tokio::time::Instant;
 
@@ -49,6 +50,9 @@ impl World {
         (node.link, node.has_run_since_boot) = (Link::PoweredOff, false);
         node.last_fault = Some(Instant::now());
         node.boots += 1;
+        if let Some(storage) = &self.storage {
+            storage.disks[index].cut_power(self.rng.random());
+        }
         self.crash_agent(index);
         self.step();
     }

@@ -53,6 +53,10 @@ pub async fn try_backup(
     revision: Revision,
     compacted: i64,
 ) -> io::Result<Restored> {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = host.machine.get() {
+        return machine.try_backup(&snapshot, revision.get(), compacted).await;
+    }
     if super::has_earlier_node(host).await {
         return Err(io::Error::other(
             "the etcd-node on this host is an earlier build than etcd-manager, and cannot test backups for it. Install the same version of both programs",
@@ -105,6 +109,10 @@ pub async fn try_own_server(
     dir: PathBuf,
     expected: ExpectedState,
 ) -> Result<(), OwnServerError> {
+    #[cfg(feature = "simulation")]
+    if host.machine.get().is_some() {
+        return Ok(());
+    }
     let server = own_server(host).await?;
     let member = ScratchMember::new(host, dir, "backup-server");
     let repeats_first_test = server.binary == member.program

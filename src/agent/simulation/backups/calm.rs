@@ -1,0 +1,82 @@
+//! Ends all faults, and requires a new verified backup in every destination (invariant 8).
+
+use backup::BackupId;
+use host::problem::{ProblemCode, Subject};
+use tokio::time::{Duration, Instant, sleep};
+
+use super::{audit::audit, faults};
+use crate::simulation::{heal, operator::Operator, world::World};
+
+/// The longest back-off of a backup task is ten minutes.
+const CALM_MAX: Duration = Duration::from_secs(15 * 60);
+/// These describe the past or the settings, so they may remain.
+const LASTING: [ProblemCode; 4] = [
+    ProblemCode::HistoryLost,
+    ProblemCode::MemberRestarted,
+    ProblemCode::RetentionExceedsDisk,
+    ProblemCode::DeltasTrimmed,
+];
+
+pub(super) async fn run(operator: &mut Operator) {
+    let world = operator.world.clone();
+    for (fault, index) in faults::TEMPORARY
+        .into_iter()
+        .flat_map(|it| (0..operator.size).map(move |index| (it, index)))
+    {
+        faults::end(&world, fault, index);
+    }
+    // Only an operator may decide that a member is corrupt if the agents have not compared them yet.
+    world.lock().nodes.iter_mut().filter(|it| it.disk.is_corrupt()).for_each(|node| {
+        node.crash();
+        node.disk = Default::default();
+    });
+    Box::pin(heal::run(operator)).await;
+    let (started, earlier) = (Instant::now(), verified(&world.lock()));
+    loop {
+        sleep(Duration::from_secs(10)).await;
+        let now = verified(&world.lock());
+        let lacking = now.iter().position(|it| it.is_none() || earlier.contains(it));
+        let mut problems = Vec::new();
+        if lacking.is_none() {
+            problems = audit(&world).await.expect("all agents run").problems().clone();
+            problems.retain(|it| !LASTING.contains(&it.code));
+            // A closed gap is reported for a while.
+            for host in hosts_with_closed_gaps(&world.lock()) {
+                let at = problems
+                    .iter()
+                    .position(|it| it.code == ProblemCode::WritesNotRecorded && it.subject == host);
+                at.map(|at| problems.remove(at));
+            }
+            if problems.is_empty() {
+                return;
+            }
+        }
+        assert!(
+            started.elapsed() < CALM_MAX,
+            "invariant 8: location {lacking:?} lacks a new verified backup, or problems remain: {problems:?}"
+        );
+    }
+}
+
+fn hosts_with_closed_gaps(world: &World) -> Vec<Subject> {
+    let agents = world.agents.iter().filter(|(_, agent)| {
+        agent
+            .router
+            .cluster
+            .backups
+            .deltas
+            .lock()
+            .gap
+            .as_ref()
+            .is_some_and(|gap| gap.closed.is_some())
+    });
+    agents.map(|(index, _)| Subject::Host(world.nodes[*index].host.clone())).collect()
+}
+
+/// The latest verified backup in each location.
+fn verified(world: &World) -> Vec<Option<BackupId>> {
+    let latest = |store: backup::Store| {
+        store.list().ok()?.into_iter().find(|it| it.verified.is_some() && it.whole().is_some())
+    };
+    world.locations().into_iter().map(|store| Some(latest(store)?.id)).collect()
+}

@@ -1,0 +1,139 @@
+//! One life of a cluster with backups: a random series of commands and faults under a load of writes.
+
+use rand::{RngExt as _, seq::IndexedRandom as _};
+use tokio_stream::StreamExt as _;
+use tokio_util::sync::CancellationToken;
+use wire::agentpb::progress::Kind;
+
+use super::{
+    audit, calm,
+    faults::{self, Fault, Harm},
+    restore, writes,
+};
+use crate::{
+    backups::{self, BackupKind},
+    simulation::{
+        operator::Operator,
+        schedule::{self, Fault as HostFault},
+        world::{SharedWorld, delay},
+    },
+};
+
+#[derive(Debug, Clone, Copy)]
+enum Command {
+    Create,
+    Verify,
+    Prune,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Command(Command),
+    Restore,
+    /// A restore during which a host loses power.
+    InterruptedRestore,
+    Host(HostFault),
+    /// A power cut on all hosts.
+    Blackout,
+    Storage(Fault),
+}
+
+/// The events and their weights.
+const EVENTS: [(Event, u32); 26] = [
+    (Event::Command(Command::Create), 3),
+    (Event::Command(Command::Verify), 2),
+    (Event::Command(Command::Prune), 3),
+    (Event::Restore, 2),
+    (Event::InterruptedRestore, 4),
+    (Event::Host(HostFault::Election), 2),
+    (Event::Host(HostFault::AgentCrash), 3),
+    (Event::Host(HostFault::NodeCrash), 2),
+    (Event::Host(HostFault::Partition), 2),
+    (Event::Host(HostFault::PowerCut), 1),
+    (Event::Host(HostFault::DiskLoss), 1),
+    (Event::Blackout, 1),
+    (Event::Storage(Fault::PowerCutInWrite), 4),
+    (Event::Storage(Fault::WriteError), 2),
+    (Event::Storage(Fault::FullDisk), 2),
+    (Event::Storage(Fault::Unmount), 3),
+    (Event::Storage(Fault::SlowDisks), 2),
+    (Event::Storage(Fault::BucketOutage), 2),
+    (Event::Storage(Fault::BucketErrors), 2),
+    (Event::Storage(Fault::StaleListing), 2),
+    (Event::Storage(Fault::ClockJump), 2),
+    (Event::Storage(Fault::CorruptMember), 1),
+    (Event::Storage(Fault::Harm(Harm::Deletion)), 3),
+    (Event::Storage(Fault::Harm(Harm::Truncation)), 1),
+    (Event::Storage(Fault::Harm(Harm::Overwriting)), 2),
+    (Event::Storage(Fault::Harm(Harm::Rot)), 1),
+];
+
+pub(in crate::simulation) async fn run(operator: &mut Operator) {
+    schedule::start(operator).await;
+    let world = operator.world.clone();
+    let (spawner, count) = {
+        let mut world = world.lock();
+        let settings = world.storage().settings;
+        world.note(format_args!("{settings:?}"));
+        (world.spawner.clone(), world.rng.random_range(6..16))
+    };
+    spawner.spawn(&CancellationToken::new(), writes::run(world.clone()));
+    spawner.spawn(&CancellationToken::new(), audit::run(world.clone()));
+    for _ in 0..count {
+        delay(&world, 0..30_000).await;
+        let (event, index) = {
+            let world = &mut *world.lock();
+            let (event, _) = EVENTS.choose_weighted(&mut world.rng, |(_, weight)| *weight).unwrap();
+            let any = world.rng.random_range(0..world.nodes.len());
+            (*event, world.log.leader.filter(|_| world.rng.random()).unwrap_or(any))
+        };
+        match event {
+            Event::Command(command) => start(&world, command, index),
+            Event::Restore => drop(restore::run(operator, index).await),
+            Event::InterruptedRestore => restore::interrupt(operator, index).await,
+            Event::Host(fault) => schedule::inject(&world, fault, index),
+            Event::Blackout => {
+                (0..operator.size).for_each(|it| schedule::inject(&world, HostFault::PowerCut, it));
+            }
+            Event::Storage(fault) => faults::inject(&world, fault, index),
+        }
+    }
+    calm::run(operator).await;
+}
+
+/// Starts a command on a host. It runs beside the following events.
+fn start(shared: &SharedWorld, command: Command, index: usize) {
+    let mut world = shared.lock();
+    world.note(format_args!("command {command:?} on host {}", index + 1));
+    let Some(agent) = world.agents.get(&index) else { return };
+    let (cluster, shared) = (agent.router.cluster.clone(), shared.clone());
+    world.spawner.spawn(&agent.crashed, async move {
+        let (lines, situation) = match command {
+            Command::Create => (
+                Box::pin(backups::create(cluster, BackupKind::Manual, true)).await,
+                "backup create",
+            ),
+            Command::Verify => {
+                (Box::pin(backups::inspect(cluster, String::new(), true)).await, "backup verify")
+            }
+            Command::Prune => {
+                let report = Box::pin(backups::prune_on_request(cluster, true)).await;
+                return shared
+                    .lock()
+                    .coverage
+                    .extend(report.is_ok_and(|it| it.errors.is_empty()).then_some("backup prune"));
+            }
+        };
+        let Ok(lines) = lines else { return };
+        let Some(end) =
+            lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End).next().await
+        else {
+            return;
+        };
+        let mut world = shared.lock();
+        world.note(format_args!("{situation}: {:?}: {}", end.outcome(), end.text));
+        world.coverage.extend(
+            (end.outcome() == wire::agentpb::progress::Outcome::Converged).then_some(situation),
+        );
+    });
+}

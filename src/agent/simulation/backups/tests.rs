@@ -1,0 +1,51 @@
+//! The entry points of the simulation of backups.
+
+use crate::simulation::{
+    Report, Script, run_script,
+    tests::{check, check_replay, require, variable},
+};
+
+/// The fixed seeds must reach each of these.
+const REQUIRED_COVERAGE: [&str; 20] = [
+    "backup create",
+    "backup prune",
+    "backup pruned",
+    "backup pruned in the bucket",
+    "backup restored",
+    "backup verify",
+    "corrupt member",
+    "delta deleted for space",
+    "delta pruned",
+    "deltas merged",
+    "file read through another agent",
+    "last copy destroyed",
+    "loss reported",
+    "power cut between two disk operations",
+    "reported state expired",
+    "restore",
+    "restore loses the leader agent",
+    "restore loses the snapshot's host",
+    "state restored from deltas",
+    "unmounted disk",
+];
+
+fn live(seed: u64) -> Report {
+    run_script(seed, |_| false, Script::Backups)
+}
+
+#[test]
+fn backups_keep_their_promises() {
+    require(live, 0..30, &REQUIRED_COVERAGE);
+}
+
+#[test]
+fn the_same_seed_gives_the_same_life() {
+    check_replay(live, 0..3);
+}
+
+#[test]
+fn soak_backups_keep_their_promises() {
+    const COUNT: u64 = 200;
+    let first = variable("PROPTEST_RNG_SEED").unwrap_or(0) % (1 << 32) * COUNT;
+    check(live, first..first + COUNT);
+}

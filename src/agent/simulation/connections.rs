@@ -1,0 +1,141 @@
+//! gRPC connections in memory, to other agents and to the members of etcd. They break with their link
+//! or their server.
+
+use std::{convert::Infallible, io, sync::Arc};
+
+use hyper::{body::Incoming, http, server::conn::http2};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::DuplexStream,
+    sync::watch,
+    time::{Duration, sleep},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::{
+    body::Body,
+    transport::{Channel, Endpoint},
+};
+use tower::ServiceExt as _;
+use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
+
+use super::{
+    etcd_server,
+    executor::Spawner,
+    node::ProcessState,
+    ports::{Connection, Port, Route},
+    world::{SharedWorld, World},
+};
+use crate::{
+    api::{peer_service::PeerService, service::Service},
+    requests::RequestRouter,
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Runs the tasks of one end of a connection.
+#[derive(Clone)]
+struct Tasks {
+    spawner: Spawner,
+    process: CancellationToken,
+    broken: CancellationToken,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
+    fn execute(&self, task: F) {
+        // The tasks that it starts outlive the connection.
+        let task = self.broken.clone().run_until_cancelled_owned(Box::pin(task));
+        self.spawner.spawn(&self.process, async { task.await.unwrap_or_default() });
+    }
+}
+
+/// The channel of an agent to a port. It connects on demand.
+pub(super) fn channel(shared: &SharedWorld, route: Route) -> Channel {
+    let mut world = shared.lock();
+    let spawner = world.spawner.clone();
+    let agent = world.agents.get_mut(&route.0).expect("only a running agent connects");
+    let tasks = Tasks { spawner, process: agent.crashed.clone(), broken: CancellationToken::new() };
+    let open = || {
+        let shared = shared.clone();
+        let connector = tower::service_fn(move |_| connect(shared.clone(), route));
+        Endpoint::from_static("http://simulated")
+            .executor(tasks)
+            .connect_with_connector_lazy(connector)
+    };
+    agent.channels.entry((route.1, route.2)).or_insert_with(open).clone()
+}
+
+async fn connect(shared: SharedWorld, route: Route) -> io::Result<TokioIo<DuplexStream>> {
+    let (from, to, port) = route;
+    if !shared.lock().can_reach(from, to) {
+        sleep(CONNECT_TIMEOUT).await;
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    let mut world = shared.lock();
+    let process = Some(world.process_at(route).ok_or(io::ErrorKind::ConnectionRefused)?);
+    let agent = world.agents.get(&to).filter(|_| port != Port::Etcd);
+    let (router, owner) = agent.map(|it| (it.router.clone(), it.crashed.clone())).unzip();
+    let (broken, (near, far)) = (CancellationToken::new(), tokio::io::duplex(BUFFER_BYTES));
+    world.connections.push(Connection { route, process, broken: broken.clone() });
+    let tasks = Tasks {
+        spawner: world.spawner.clone(),
+        process: owner.unwrap_or_default(),
+        broken: broken.clone(),
+    };
+    let served = shared.clone();
+    let service = hyper::service::service_fn(move |request| {
+        let (world, router) = (served.clone(), router.clone());
+        async move {
+            Ok::<_, Infallible>(match router {
+                Some(router) => answer(router, request).await,
+                None => Box::pin(etcd_server::answer(world, to, request)).await,
+            })
+        }
+    });
+    let mut connection =
+        Box::pin(http2::Builder::new(tasks).serve_connection(TokioIo::new(far), service));
+    let shared = shared.clone();
+    world.spawner.spawn(&CancellationToken::new(), async move {
+        let has_ended = broken.run_until_cancelled(&mut connection).await.is_some();
+        if !has_ended && !shared.lock().can_reach(from, to) {
+            sleep(port.patience()).await;
+        }
+        broken.cancel();
+    });
+    Ok(TokioIo::new(near))
+}
+
+async fn answer(router: RequestRouter, request: http::Request<Incoming>) -> http::Response<Body> {
+    let cluster = router.cluster.clone();
+    let Ok(response) = if request.uri().path().starts_with("/agentpb.Peers/") {
+        let service = PeerService { group: cluster.group.clone().unwrap(), cluster };
+        PeersServer::new(service).oneshot(request).await
+    } else {
+        let service =
+            Service { router, shutdown: watch::Sender::new(false), relay: Arc::default() };
+        AgentServer::new(service).oneshot(request).await
+    };
+    response
+}
+
+impl World {
+    /// Identifies the process that listens on a port.
+    fn process_at(&self, (_, to, port): Route) -> Option<u32> {
+        let node = &self.nodes[to];
+        match port {
+            Port::Etcd => (node.process == ProcessState::Running).then_some(node.pid),
+            Port::Agent | Port::PatientAgent => self.agents.get(&to).map(|_| node.agent_starts),
+        }
+    }
+
+    pub(super) fn break_connections(&mut self) {
+        let mut open = std::mem::take(&mut self.connections);
+        open.retain(|Connection { route, process, broken }| {
+            if !self.can_reach(route.0, route.1) || self.process_at(*route) != *process {
+                broken.cancel();
+            }
+            !broken.is_cancelled()
+        });
+        self.connections = open;
+    }
+}

@@ -1,0 +1,99 @@
+//! The keys, disks and bucket of a simulated cluster with backups. `referee` checks each deletion as
+//! it happens.
+
+pub(super) mod bucket;
+pub(super) mod disks;
+pub(super) mod keys;
+pub(super) mod objects;
+pub(super) mod referee;
+pub(super) mod settings;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use backup::{BackupId, Keyring, Revisions};
+use base::Epoch;
+use disk::Disk as _;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use tokio::{
+    sync::watch,
+    time::{Duration, Instant},
+};
+
+use self::{
+    bucket::SimBucket,
+    disks::Disks,
+    keys::KeySpace,
+    referee::Referee,
+    settings::{KEY_FILE, Settings},
+};
+use super::node::Node;
+
+/// The part of the world that exists only if the cluster has backups.
+pub(super) struct Storage {
+    pub(super) settings: Settings,
+    /// By host.
+    pub(super) disks: Vec<Arc<Disks>>,
+    pub(super) bucket_faults: Arc<Mutex<bucket::Faults>>,
+    pub(super) keyring: Keyring,
+    pub(super) referee: Arc<Referee>,
+    pub(super) promises: Promises,
+    /// The content of each recovery's image, by the epoch that it starts.
+    pub(super) images: BTreeMap<Epoch, KeySpace>,
+    /// Signals a write to etcd.
+    pub(super) written: watch::Sender<()>,
+}
+
+impl Storage {
+    pub(super) fn new(rng: &mut StdRng, nodes: &[Node]) -> Self {
+        let settings = Settings::choose(rng);
+        let referee = Arc::new(Referee::new(settings));
+        let mut keyring = Keyring::default();
+        if settings.encrypts {
+            let (key, _) = backup::generate_key();
+            for Node { system_disk, .. } in nodes {
+                system_disk.create_dir_all("/simulated".as_ref()).unwrap();
+                disk::replace(&**system_disk, KEY_FILE.as_ref(), key.as_bytes()).unwrap();
+            }
+            keyring = Keyring::for_reading(&*nodes[0].system_disk, KEY_FILE.as_ref());
+        }
+        let disks = nodes.iter().enumerate().map(|(host, node)| {
+            Arc::new(Disks::new(host, node.system_disk.clone(), referee.clone()))
+        });
+        Self {
+            settings,
+            disks: disks.collect(),
+            bucket_faults: Arc::default(),
+            keyring,
+            referee,
+            promises: Promises::default(),
+            images: BTreeMap::new(),
+            written: watch::Sender::new(()),
+        }
+    }
+
+    /// The bucket as the agent on a host reaches it.
+    pub(super) fn bucket_from(&self, host: usize) -> SimBucket {
+        SimBucket { host, faults: self.bucket_faults.clone(), referee: self.referee.clone() }
+    }
+}
+
+/// What the agents owe.
+#[derive(Debug, Default)]
+pub(super) struct Promises {
+    /// Every state that `status` has reported as restorable.
+    pub(super) reported: Vec<Revisions>,
+    /// The states whose last copy a fault has destroyed.
+    pub(super) excused: Vec<Revisions>,
+    /// Until then, the agents may not know of some damage.
+    pub(super) unaware_until: Option<Instant>,
+    /// The verified backups that have been compared with the model.
+    pub(super) compared: BTreeSet<(BackupId, String)>,
+    /// The sum of all jumps of a clock.
+    pub(super) skew: Duration,
+    /// Later states may have been recorded from a corrupt member.
+    pub(super) corrupt_since: Option<(u64, i64)>,
+}

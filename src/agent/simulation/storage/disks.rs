@@ -1,0 +1,133 @@
+//! The file systems of a host: its system disk, and a backup disk that can be unmounted.
+
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use base::limits::rebuild_bytes;
+use disk::{Attributes, DirItem, Disk, DiskFile, DiskLock, Open, sim::SimDisk};
+
+use super::{referee::Referee, settings::DIRECTORY};
+
+/// The room for backups and their work on a small disk.
+const SMALL_BYTES: u64 = 4 << 20;
+
+#[derive(Debug)]
+pub(in crate::simulation) struct Disks {
+    host: usize,
+    system: Arc<SimDisk>,
+    pub(in crate::simulation) backups: Arc<SimDisk>,
+    is_mounted: AtomicBool,
+    referee: Arc<Referee>,
+}
+
+impl Disks {
+    pub(in crate::simulation) fn new(
+        host: usize,
+        system: Arc<SimDisk>,
+        referee: Arc<Referee>,
+    ) -> Self {
+        let disks =
+            Self { host, system, backups: Arc::default(), is_mounted: true.into(), referee };
+        for disk in [&disks.system, &disks.backups] {
+            disk.create_dir_all(DIRECTORY.as_ref()).unwrap();
+        }
+        disks.make_room();
+        disks
+    }
+
+    pub(in crate::simulation) fn mount(&self, is_mounted: bool) {
+        self.is_mounted.store(is_mounted, Ordering::Relaxed);
+    }
+
+    /// Gives the backup disk its usual capacity.
+    pub(in crate::simulation) fn make_room(&self) {
+        let small = base::limits::DISK_RESERVE + rebuild_bytes(0) + SMALL_BYTES;
+        self.backups.limit_bytes(self.referee.settings.has_small_disks.then_some(small));
+    }
+
+    /// Loses a part of the data that is not synced.
+    pub(in crate::simulation) fn cut_power(&self, seed: u64) {
+        self.system.crash(seed);
+        self.backups.crash(seed);
+        self.make_room();
+    }
+
+    fn is_on_backup_disk(&self, path: &Path) -> bool {
+        self.is_mounted.load(Ordering::Relaxed) && path.starts_with(DIRECTORY)
+    }
+
+    fn at(&self, path: &Path) -> &SimDisk {
+        if self.is_on_backup_disk(path) { &self.backups } else { &self.system }
+    }
+
+    /// Reports a new name below the mount point while its disk is missing.
+    fn check_creation(&self, path: &Path) {
+        if path.starts_with(DIRECTORY) && path != DIRECTORY && !self.is_on_backup_disk(path) {
+            self.referee.object(format!(
+                "invariant 7: host {} creates {} below a mount point",
+                self.host + 1,
+                path.display()
+            ));
+        }
+    }
+}
+
+impl Disk for Disks {
+    fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>> {
+        self.at(path).open(path, how).inspect(|_| self.check_creation(path))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirItem>> {
+        self.at(dir).list(dir)
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.at(dir).create_dir_all(dir).inspect(|()| self.check_creation(dir))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.at(from).rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        if self.is_on_backup_disk(path) && self.backups.exists(path)? {
+            self.referee.check_local_deletion(self.host, &self.backups, path);
+        }
+        self.at(path).remove_file(path)
+    }
+
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
+        self.at(dir).remove_empty_dir(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.at(dir).sync_dir(dir)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.at(path).exists(path)
+    }
+
+    fn attributes(&self, path: &Path) -> io::Result<Attributes> {
+        let device = self.is_on_backup_disk(path).into();
+        Ok(Attributes { device, ..self.at(path).attributes(path)? })
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
+        self.at(path).lock(path)
+    }
+
+    fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
+        self.at(path).lock_shared(path)
+    }
+
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.at(path).free_bytes(path)
+    }
+}
