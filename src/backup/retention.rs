@@ -191,6 +191,9 @@ fn candidates(backups: &[Backup]) -> Vec<Candidate> {
 
 /// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches. The
 /// first backup of an epoch also stays if its first delta is missing, because that file may return.
+///
+/// The last backup before `keep-deltas` counts as recent while its deltas reach into that period.
+/// The next backup then stays too, so that it can take over.
 fn keep_delta_bases(
     evaluated: &mut [(Candidate, RetentionVerdict)],
     deltas: &[(DeltaId, u64)],
@@ -202,16 +205,22 @@ fn keep_delta_bases(
     let mut reached = BackupId { epoch: 0, revision: 0, at_s: 0 };
     let state = |id: BackupId| (id.epoch, id.revision);
     let states = Vec::from_iter(evaluated.iter().map(|(it, _)| state(it.id)));
+    let allowed = rules.max_age.map_or(0, |age| now_s.saturating_sub(age.as_secs()));
+    let last_old = evaluated.iter().map(|(it, _)| it.id).find(|id| id.at_s <= oldest);
+    let last_old = last_old.filter(|id| id.at_s >= allowed);
     for (at, (candidate, verdict)) in evaluated.iter_mut().enumerate().rev() {
+        let is_expired =
+            matches!(verdict, RetentionVerdict::Delete(_)) && candidate.id.at_s <= oldest;
         // A store that denies deletion has hundreds of these, and each search reads all deltas.
-        if matches!(verdict, RetentionVerdict::Delete(_)) && candidate.id.at_s < oldest {
+        if is_expired && Some(candidate.id) != last_old {
             continue;
         }
         let next = restorable_to(candidate.id, &deltas);
-        let begins = next > candidate.id && state(next) > state(reached);
+        let begins = next > candidate.id && state(next) > state(reached) && next.at_s >= oldest;
         let is_own = |delta: &DeltaId| {
             let (id, end) = (candidate.id, state(delta.end));
-            end.0 == id.epoch && end > state(id) && states[..at].last().is_some_and(|it| end <= *it)
+            let is_before_next = states[..at].last().is_some_and(|it| end <= *it);
+            end.0 == id.epoch && end > state(id) && is_before_next && delta.end.at_s >= oldest
         };
         // A size limit deletes the first deltas in order to release their base.
         let is_cut_off = rules.max_bytes.is_none()
@@ -220,7 +229,7 @@ fn keep_delta_bases(
         if *verdict == RetentionVerdict::Delete(NO_RULE) && (begins || is_cut_off) {
             *verdict = RetentionVerdict::Keep(vec!["base for recent deltas"]);
         }
-        if matches!(verdict, RetentionVerdict::Keep(_)) {
+        if matches!(verdict, RetentionVerdict::Keep(_)) && !is_expired {
             reached = reached.max(next);
         }
     }
@@ -499,6 +508,32 @@ mod tests {
         let rules = Retention { max_bytes: Some(1), ..rules };
         assert_eq!(gone(&rules, true).len(), 8);
         assert_eq!(gone(&rules, false).len(), 9, "none is ever verified");
+    }
+
+    #[test]
+    fn every_state_within_keep_deltas_stays_restorable_and_older_ones_expire() {
+        let rules = Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..RULES };
+        let rules = Retention { deltas: Duration::from_secs(100 * HOUR), ..rules };
+        let (mut backups, mut deltas) = (vec![backup(0, 0)], Vec::new());
+        for hour in (10..900_i64).step_by(10) {
+            let now = hour.unsigned_abs() * HOUR;
+            backups.push(backup(hour, now));
+            deltas.push(delta(hour - 10));
+            let mut evaluated = evaluate_all(backups, &rules, now);
+            keep_delta_bases(&mut evaluated, &deltas, &rules, now);
+            let gone = evaluate_deltas(&deltas, &evaluated, &rules, false, now);
+            deltas.retain(|(id, _)| gone.iter().all(|it| it.0 != *id));
+            evaluated.retain(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
+            backups = evaluated.into_iter().map(|it| it.0).collect();
+            let (first, ids) =
+                (backups[backups.len() - 1].id, Vec::from_iter(deltas.iter().map(|it| it.0)));
+            assert_eq!(restorable_to(first, &ids).revision, hour);
+            assert!(
+                (hour - 220..=(hour - 100).max(0)).contains(&first.revision),
+                "{hour}: {backups:?}"
+            );
+            assert!(backups.len() <= 3 && deltas.len() <= 22, "{hour}: {backups:?}");
+        }
     }
 
     #[test]
