@@ -318,11 +318,14 @@ fn evaluate_deltas(
     let begins = |delta: &DeltaId| {
         kept.iter().any(|it| it.id.epoch == delta.end.epoch && it.id.revision < delta.end.revision)
     };
+    // An operator may put a missing or damaged backup back.
+    let recent = deltas.iter().map(|it| it.0).filter(|it| it.end.at_s > oldest && !begins(it));
+    let awaited = BTreeSet::from_iter(recent.map(|it| it.end.epoch));
     let bytes = kept.iter().map(|it| it.bytes).chain(deltas.iter().map(|(_, bytes)| *bytes));
     let mut above = bytes.sum::<u64>().saturating_sub(rules.max_bytes.unwrap_or(u64::MAX));
     let mut gone = Vec::new();
     for (delta, bytes) in deltas.iter().filter(|(delta, _)| delta.end <= last) {
-        let reason = if !begins(delta) {
+        let reason = if !begins(delta) && !awaited.contains(&delta.end.epoch) {
             "no backup precedes it"
         } else if first.is_some_and(|first| delta.end <= first) {
             "older than `keep-deltas`"
@@ -405,7 +408,7 @@ mod tests {
         assert_eq!(evaluated(&[2, 3, 4].map(delta), &rules), (true, 0));
         assert_eq!(evaluated(&[5, 6].map(delta), &rules), (false, 0));
         let limited = Retention { max_bytes: Some(1000), ..rules };
-        assert_eq!(evaluated(&[2, 3, 4].map(delta), &limited), (false, 3));
+        assert_eq!(evaluated(&[2, 3, 4].map(delta), &limited), (false, 0));
     }
 
     #[test]
@@ -502,12 +505,21 @@ mod tests {
         let rules =
             Retention { max_bytes: Some(60), deltas: Duration::from_secs(DAY * 9), ..rules };
         let full = "exceeds `max-bytes`";
-        let mut expected = vec![(0, "no backup precedes it")];
-        expected.extend((1..6).map(|at| (at * 10, full)));
+        let expected = Vec::from_iter((0..6).map(|at| (at * 10, full)));
         assert_eq!(gone(&rules, true), expected, "40 for the backups, 20 for the last four");
         let rules = Retention { max_bytes: Some(1), ..rules };
         assert_eq!(gone(&rules, true).len(), 8);
         assert_eq!(gone(&rules, false).len(), 9, "none is ever verified");
+    }
+
+    #[test]
+    fn recent_deltas_outlast_the_loss_of_their_backup() {
+        let (deltas, rules) = ([0, 10, 20].map(delta), RULES);
+        let gone = |now| {
+            let evaluated = evaluate_all(vec![backup(30, 30 * HOUR)], &rules, now);
+            evaluate_deltas(&deltas, &evaluated, &rules, false, now).len()
+        };
+        assert_eq!([gone(30 * HOUR), gone(53 * HOUR), gone(54 * HOUR)], [0, 0, 3]);
     }
 
     #[test]
