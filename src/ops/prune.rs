@@ -228,6 +228,6 @@ fn outcome(errors: &[String]) -> Result<Outcome, Failure> {
     }
     let errors = errors.join("; ");
     Err(Failure::failed(format!(
-        "cannot prune {errors}. Fix the cause, then run the command again"
+        "not everything was pruned: {errors}. Fix the cause, then run the command again"
     )))
 }

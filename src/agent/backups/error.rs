@@ -120,6 +120,11 @@ pub(crate) enum Failure {
     InvalidManifest(serde_json::Error),
     #[error("host {host} sent a different backup ({id})")]
     WrongBackup { host: String, id: BackupId },
+    #[error(
+        "backup {id} is intact on this host, but another copy is damaged: {}. The agents replace that copy. To check it, run `etcd-manager backup verify --id {id}` again",
+        damage.join("; ")
+    )]
+    DamagedCopy { id: BackupId, damage: Vec<String> },
     #[error("backup {id} cannot be restored: {}", damage.join("; "))]
     Unrestorable { id: BackupId, damage: Vec<String> },
     #[error("backup {id} can be restored, but some copies have problems: {}", copies.join("; "))]

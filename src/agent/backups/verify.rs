@@ -72,7 +72,7 @@ pub(super) async fn verify(
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
     let (mut served, mut damage) = (None::<(Content, Verified)>, Vec::new());
     let (remote, mut faults) = copies.remote(&dirs).await;
-    let mut needs_new_backup = false;
+    let (mut needs_new_backup, mut has_intact) = (false, false);
     for store in dirs.stores.iter().chain(&remote) {
         let dir = store.dir();
         let (found, known_damage) = match dirs.on(store, move |it| it.find(id)).await {
@@ -106,7 +106,7 @@ pub(super) async fn verify(
             Err(fault) => Err(fault),
         };
         match tried {
-            Ok(()) => {}
+            Ok(()) => has_intact |= store.is_local(),
             Err(Fault::OfBackup { reason, differs_from_cluster }) => {
                 damage.push(format!("{}: {reason}", dir.display()));
                 let failed =
@@ -121,8 +121,10 @@ pub(super) async fn verify(
         }
     }
     if !damage.is_empty() {
-        let error = Failure::Unrestorable { id, damage }.into();
-        return Err(recorded_failure(cluster, Some(id), error).await);
+        *cluster.backups.store_checks.lock() += 1;
+        return Err(
+            recorded_failure(cluster, Some(id), damaged(id, damage, has_intact).into()).await
+        );
     }
     let Some((_, Verified { level, .. })) = served.filter(|_| faults.is_empty()) else {
         let why =
@@ -132,6 +134,14 @@ pub(super) async fn verify(
     note_verified(cluster, id, level).await?;
     verify_deltas(&dirs, id, progress).await?;
     Ok(summary(id, level))
+}
+
+const fn damaged(id: BackupId, damage: Vec<String>, has_intact: bool) -> Failure {
+    if has_intact {
+        Failure::DamagedCopy { id, damage }
+    } else {
+        Failure::Unrestorable { id, damage }
+    }
 }
 
 /// Stores a successful result, unless a scrub has found new damage since the copy was read.

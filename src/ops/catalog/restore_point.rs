@@ -260,7 +260,17 @@ fn exactly(
     let before = before.rfind(|last| last.epoch == epoch && last.revision < revision);
     let cause = match (recorded.max(), before) {
         (Some(last), _) if last < revision => {
-            format!("the last recorded revision of epoch {epoch} is {last}")
+            let next = catalog.ranges().into_iter().find(|it| it.first.epoch > epoch);
+            let next = next.map(|it| {
+                format!(
+                    ", and the earliest remaining one of epoch {} is {}",
+                    it.first.epoch, it.first.revision
+                )
+            });
+            format!(
+                "the last recorded revision of epoch {epoch} is {last}{}",
+                next.unwrap_or_default()
+            )
         }
         (_, Some(last)) => format!("the changes after revision {} are missing", last.revision),
         (_, None) => {

@@ -59,8 +59,8 @@ pub(crate) fn wrong_size(bytes: impl Display) -> String {
     format!("DAMAGED: its snapshot file has {bytes} bytes")
 }
 
-pub(crate) fn unrestorable(file: impl Display) -> String {
-    format!("cannot be restored: {file}")
+pub(crate) fn other_copy_damaged(file: impl Display) -> String {
+    format!("but another copy is damaged: {file}")
 }
 
 pub(crate) fn reserve(size: impl Display) -> String {

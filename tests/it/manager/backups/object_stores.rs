@@ -192,7 +192,7 @@ fn missing_permission_is_reported_before_the_spec_is_accepted() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     s3.fail("flip")?;
     let output = managed.ended(&["backup", "verify"], 1)?;
-    ensure!(output.contains(&phrases::backup::unrestorable("s3://one/it-")), "{output}");
+    ensure!(output.contains(&phrases::backup::other_copy_damaged("s3://one/it-")), "{output}");
     s3.fail("")?;
     reaches(&managed, "s3://one", 1)
 }
