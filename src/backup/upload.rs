@@ -251,6 +251,8 @@ impl Uploader {
         self.running = None;
         match transfer {
             Some(it) if it.is_done() => bytes = self.publish(it.manifest()).and(bytes),
+            // A later backup must not wait for one that the store refuses.
+            Some(it) if it.cannot_start() => {}
             Some(it) => self.transfer = (!it.is_abandoned()).then_some(it),
             None => self.read_failures += usize::from(bytes.is_err()),
         }

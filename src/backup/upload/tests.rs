@@ -250,6 +250,18 @@ fn an_interrupted_upload_leaves_a_verified_backup_and_no_partial_one() {
 }
 
 #[test]
+fn a_backup_whose_upload_cannot_start_does_not_hold_up_a_later_one() {
+    let host = Host::new(9, 3);
+    let (_, mut uploader) = (host.back_up_much(), host.uploader());
+    host.state().denied = "begin";
+    host.step(&mut uploader).unwrap_err();
+    let later = host.back_up(8);
+    host.step(&mut uploader).unwrap_err();
+    host.upload(&mut uploader).unwrap_err();
+    assert_eq!(host.remote().list_ids().unwrap(), [later.id].into());
+}
+
+#[test]
 fn an_upload_is_resumed_after_a_restart_and_started_over_if_the_store_has_dropped_it() {
     for (is_dropped, parts) in [(false, 3), (true, 2 + 1 + 3)] {
         let host = Host::new(5, 3);

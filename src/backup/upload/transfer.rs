@@ -126,6 +126,11 @@ impl Transfer {
         matches!(self.phase, Phase::Done)
     }
 
+    /// Whether its first request has failed repeatedly.
+    pub(super) const fn cannot_start(&self) -> bool {
+        matches!(self.phase, Phase::New) && self.failures > 1
+    }
+
     pub(super) const fn is_abandoned(&self) -> bool {
         matches!(self.phase, Phase::Abandoned)
     }
