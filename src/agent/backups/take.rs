@@ -188,8 +188,8 @@ async fn receive(
     dirs.create_scratch().await?;
     let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
     let free_space = dirs.work(&dirs.scratch, move || free_space(&*disk, &scratch)).await?;
-    let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
     let limit = scan_timeout(&client).await;
+    let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
     let messages = client.snapshot().await.map_err(BackupError::member)?;
     let messages = started(messages, limit).await?;
     let mut reception = Reception::new(&dirs.scratch, free_space, dirs.spec.rate);
