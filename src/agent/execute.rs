@@ -48,6 +48,8 @@ const INSPECTION_MAX: Duration = Duration::from_secs(10 * 60);
 const TASK_MARGIN: Duration = Duration::from_secs(20);
 /// A task is cancelled early once its agent has been unreachable for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// The same limit during a restore, which has stopped all nodes and can be repeated.
+pub(crate) const RESTORE_SILENCE_MAX: Duration = Duration::from_secs(25);
 const SILENCE_PAUSE: Duration = Duration::from_secs(5);
 /// Time limit for copying a node's data to another file system.
 const MOVE_DATA_MAX: Duration = Duration::from_secs(6 * 60 * 60);
@@ -159,12 +161,14 @@ impl Step<'_> {
         let mut states = self.cluster.control.watch();
         // The reconcile loop is blocked until the task ends.
         self.cluster.extend_round(limit);
+        let is_restoring = ordered.recovery.as_ref().is_some_and(|it| it.request.restores());
+        let silence = if is_restoring { RESTORE_SILENCE_MAX } else { SILENCE_MAX };
         let abandoned = tokio::select! {
             biased;
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
                 waited.err().map(|_elapsed| format!("did not finish the task within {limit:?}"))
             }
-            () = self.silence_of(&host) => Some(format!("has been unreachable for {SILENCE_MAX:?}")),
+            () = self.silence_of(&host, silence) => Some(format!("has been unreachable for {silence:?}")),
         };
         if let Some(why) = abandoned {
             // Cancel the task, so that it cannot run after the leader has stopped waiting.
@@ -182,10 +186,10 @@ impl Step<'_> {
         }
     }
 
-    /// Returns once the agent on `host` has been unreachable for [`SILENCE_MAX`].
-    async fn silence_of(&self, host: &str) {
+    /// Returns once the agent on `host` has been unreachable for `limit`.
+    async fn silence_of(&self, host: &str, limit: Duration) {
         let mut heard = Instant::now();
-        while heard.elapsed() < SILENCE_MAX {
+        while heard.elapsed() < limit {
             tokio::time::sleep(SILENCE_PAUSE).await;
             let is_own = host == self.cluster.host.name().unwrap_or_default();
             if is_own || self.cluster.handshake_host(host, self.spec).await.is_some() {

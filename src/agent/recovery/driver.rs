@@ -21,12 +21,13 @@ use control::{
     ControlError, Entry, Task,
     recovery::{Phase, Recovery, RecoveryEntry},
 };
+use parking_lot::Mutex;
 use spec::ClusterSpec;
 use tokio::time::{Duration, Instant};
 
 use crate::{
     cluster::AgentContext,
-    execute::{RESUMED_MAX, Step, error::TaskError},
+    execute::{RESTORE_SILENCE_MAX, RESUMED_MAX, Step, error::TaskError},
     hosts,
     progress::ProgressSender,
     recovery::driver::monitor::Monitor,
@@ -70,17 +71,20 @@ pub(crate) struct RecoveryDriver {
     cluster: Arc<AgentContext>,
     course: Option<RecoveryProgress>,
     monitor: Monitor,
+    /// When each host last answered, or finished a task.
+    heard: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl RecoveryDriver {
     pub(crate) fn new(cluster: Arc<AgentContext>) -> Self {
-        Self { cluster, course: None, monitor: Monitor::default() }
+        Self { cluster, course: None, monitor: Monitor::default(), heard: Mutex::default() }
     }
 
     /// Drops all in-memory state when this agent stops leading.
     pub(crate) fn reset(&mut self) {
         self.course = None;
         self.monitor = Monitor::default();
+        self.heard.lock().clear();
     }
 
     /// Shortens the reconcile loop's pause while a loss of quorum is suspected.
@@ -94,6 +98,7 @@ impl RecoveryDriver {
         let state = self.cluster.control.state();
         let Some(recovery) = &state.recovery else {
             self.course = None;
+            self.heard.lock().clear();
             return Ok(None);
         };
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(Some(POLL_INTERVAL)) };
@@ -183,7 +188,22 @@ impl RecoveryDriver {
             deadline: Instant::now() + RESUMED_MAX,
             is_superseded: &|| false,
         };
-        step.run_task(node, task).await
+        let output = step.run_task(node, task).await?;
+        self.heard.lock().insert(self.cluster.host.host_of(node, Some(spec)), Instant::now());
+        Ok(output)
+    }
+
+    /// The reason to abort a restore, if the host with its snapshot has been silent for too long.
+    fn lost_snapshot(
+        &self,
+        recovery: &Recovery,
+        answering: &BTreeMap<String, Result<(), String>>,
+    ) -> Option<String> {
+        let host = &recovery.request.snapshot.as_ref().filter(|it| it.restores)?.host;
+        let silence = self.heard.lock().get(host).map_or_else(|| self.lasted(), Instant::elapsed);
+        (silence > RESTORE_SILENCE_MAX && answering.get(host).is_none_or(Result::is_err)).then(|| {
+            format!("host {host}, which has the snapshot, has been unreachable for {RESTORE_SILENCE_MAX:?}, so nothing was restored")
+        })
     }
 
     /// For each host, whether its agent is reachable, or the reason why not.
@@ -193,6 +213,8 @@ impl RecoveryDriver {
             return [(self.cluster.host.name().unwrap_or_default().to_owned(), Ok(()))].into();
         }
         let answers = hosts::ask_all_hosts(&self.cluster, spec, None).await;
+        let answered = answers.iter().filter(|it| it.facts.is_ok());
+        self.heard.lock().extend(answered.map(|it| (it.host.clone(), Instant::now())));
         let answer = |answer: hosts::HostAnswer| (answer.host, answer.facts.map(drop));
         answers.into_iter().map(answer).collect()
     }

@@ -35,16 +35,17 @@ impl RecoveryDriver {
         recovery: &Recovery,
         spec: &ClusterSpec,
     ) -> Result<Next, ControlError> {
-        let answering = self.answering(spec).await;
+        let mut answering = self.answering(spec).await;
         let attested = |member: MemberId| {
             matches!(recovery.reports.get(&member), Some(VoterReport::Attested(_)))
         };
-        let here = Self::reachable(recovery, &answering, attested);
-        let open: Vec<_> =
-            here.iter().filter(|(member, _)| !recovery.accepted.contains(member)).collect();
-        if !open.is_empty() {
-            self.accept_all(recovery, spec, &open).await?;
+        let is_open = |member| attested(member) && !recovery.accepted.contains(&member);
+        let open = Self::reachable(recovery, &answering, is_open);
+        if !self.accept_all(recovery, spec, &open).await? {
+            // A host may have failed while it was awaited.
+            answering = self.answering(spec).await;
         }
+        let here = Self::reachable(recovery, &answering, attested);
         let Some(recovery) = self.renewed(recovery) else { return Ok(Next::Again) };
         let evidence = recovery.evidence();
         if !may_open(&Candidates::of(&evidence), &evidence, &recovery.accepted) {
@@ -64,8 +65,13 @@ impl RecoveryDriver {
         let seed = here.iter().find(|(member, _)| Some(*member) == seed).map(|(_, node)| *node);
         // The seed's host makes and verifies the image, and may only be rebooting.
         let needs_seed = recovery.image.as_ref().is_none_or(|image| image.is_unverified);
-        if needs_seed && seed.is_none() && self.lasted() < SEED_MAX {
-            return Ok(Next::Wait);
+        if needs_seed && seed.is_none() {
+            if let Some(reason) = self.lost_snapshot(&recovery, &answering) {
+                return self.abort(&recovery, reason).await;
+            }
+            if self.lasted() < SEED_MAX || recovery.request.restores() {
+                return Ok(Next::Wait);
+            }
         }
         let Some(image) = &recovery.image else {
             return self.make_image(&recovery, spec).await;
@@ -81,13 +87,9 @@ impl RecoveryDriver {
             })
             .collect();
         if image.is_unverified && seed.is_none_or(|seed| !members.contains_key(seed)) {
-            return self
-                .abort(
-                    &recovery,
-                    "the host with the recovery source could not verify the recovered database"
-                        .to_owned(),
-                )
-                .await;
+            let reason =
+                "the host with the recovery source could not verify the recovered database";
+            return self.abort(&recovery, reason.to_owned()).await;
         }
         if members.is_empty() {
             return self
@@ -125,14 +127,15 @@ impl RecoveryDriver {
         Ok(Next::Again)
     }
 
+    /// Returns whether all have accepted.
     async fn accept_all(
         &mut self,
         recovery: &Recovery,
         spec: &ClusterSpec,
-        open: &[&(MemberId, &str)],
-    ) -> Result<(), ControlError> {
-        let Some(choice) = recovery.choice() else { return Ok(()) };
-        let attempt = recovery.attempt;
+        open: &[(MemberId, &str)],
+    ) -> Result<bool, ControlError> {
+        let Some(choice) = recovery.choice() else { return Ok(true) };
+        let (attempt, mut have_all) = (recovery.attempt, true);
         let tasks = open.iter().map(|(_, node)| async {
             let task = Task::Accept { attempt, choice: choice.clone() };
             (*node, self.run_task(spec, node, task).await)
@@ -142,9 +145,10 @@ impl RecoveryDriver {
                 let text =
                     format!("{node} did not accept the recovery source: {}", ErrorChain(&error));
                 self.notify(recovery, text).await?;
+                have_all = false;
             }
         }
-        Ok(())
+        Ok(have_all)
     }
 
     /// Has the seed's host create the image. Aborts if the loss exceeds the limit or all attempts

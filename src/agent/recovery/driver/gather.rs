@@ -1,6 +1,8 @@
 //! First phase of recovery. The leader fences each reachable voter, collects its log position and
 //! passes the evidence to `lineage::decide`.
 
+use std::collections::BTreeMap;
+
 use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
@@ -28,7 +30,11 @@ impl RecoveryDriver {
         recovery: &Recovery,
         spec: &ClusterSpec,
     ) -> Result<Next, ControlError> {
-        self.fence(recovery, spec).await?;
+        let answering = self.answering(spec).await;
+        if let Some(reason) = self.lost_snapshot(recovery, &answering) {
+            return self.abort(recovery, reason).await;
+        }
+        self.fence(recovery, spec, &answering).await?;
         let Some(recovery) = self.renewed(recovery) else { return Ok(Next::Again) };
         let unreachable = recovery.request.voters.keys().any(|member| !recovery.has_heard(*member));
         if unreachable && self.lasted() < SILENCE {
@@ -94,11 +100,15 @@ impl RecoveryDriver {
 
     /// Fences the reachable voters that have not reported yet, and records why the others are
     /// missing.
-    async fn fence(&self, recovery: &Recovery, spec: &ClusterSpec) -> Result<(), ControlError> {
-        let answering = self.answering(spec).await;
+    async fn fence(
+        &self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        answering: &BTreeMap<String, Result<(), String>>,
+    ) -> Result<(), ControlError> {
         let attempt = recovery.attempt;
         let is_open = |member: MemberId| !recovery.has_heard(member);
-        let requests = Self::reachable(recovery, &answering, is_open);
+        let requests = Self::reachable(recovery, answering, is_open);
         let request = FenceRequest {
             cluster: recovery.request.cluster,
             replaces: recovery.request.replaces,
