@@ -15,6 +15,7 @@ pub(crate) mod pause;
 mod prepare;
 pub(crate) mod protection;
 pub(crate) mod requester;
+mod takeover;
 mod time_limit;
 mod units;
 
@@ -152,8 +153,9 @@ impl RequestRouter {
             });
         } else {
             let deadline = Instant::now() + call.timeout();
+            let recoveries = self.cluster.control.state().recovery_number;
             let stream = self.to_leader(call.clone(), origin, &requester).await?;
-            let relayed = Relayed { call, from: origin, requester, deadline };
+            let relayed = Relayed { call, from: origin, requester, deadline, recoveries };
             host::spawn(follow::relay(self.clone(), stream, listener, relayed));
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(lines).map(Ok))))
@@ -222,7 +224,7 @@ impl RequestRouter {
             }
             tokio::time::sleep(FORMING_PAUSE).await;
         }
-        let relayed = Relayed { call, from: Origin::Operator, requester, deadline };
+        let relayed = Relayed { call, from: Origin::Operator, requester, deadline, recoveries: 0 };
         let routed = self.to_leader(relayed.call.clone(), relayed.from, &relayed.requester).await;
         match routed {
             Ok(stream) => follow::relay(self.clone(), stream, listener, relayed).await,

@@ -15,7 +15,7 @@ use wire::agentpb::{
 use crate::{
     cluster::AgentContext,
     progress::{Origin, ProgressStream, ended, outcome_of, superseded_by},
-    requests::{Call, RequestRouter},
+    requests::{Call, RequestRouter, takeover::Takeover},
 };
 
 /// Delay between attempts to report an interrupt.
@@ -40,6 +40,8 @@ pub(crate) struct Relayed {
     pub(crate) from: Origin,
     pub(crate) requester: String,
     pub(crate) deadline: Instant,
+    /// The number of recoveries before the request.
+    pub(crate) recoveries: u64,
 }
 
 /// How the leader's stream ended.
@@ -60,7 +62,7 @@ pub(crate) async fn relay(
     listener: mpsc::Sender<Progress>,
     relayed: Relayed,
 ) {
-    let Relayed { call, from, requester, deadline } = relayed;
+    let Relayed { call, from, requester, deadline, recoveries } = relayed;
     if let Call::Drain(request) = call {
         let relayed = relay_drain(&router, lines, &listener, request, from, &requester, deadline);
         let is_late = tokio::select! {
@@ -78,21 +80,27 @@ pub(crate) async fn relay(
         return;
     }
     let goal = loop {
-        // A recovery is no goal. Its leader learns of an interrupt by the end of the stream.
-        let is_recovery = matches!(call, Call::Recover(_));
-        let passed = tokio::select! {
-            biased;
-            passed = pass_lines(&router.cluster, lines, &listener, from) => passed,
-            () = listener.closed(), if is_recovery => return,
+        let passed = match &call {
+            Call::Recover(request) => {
+                let (takeover, lines) = Takeover::new(&router.cluster, request, recoveries, lines);
+                let passed = pass_recovery(
+                    &router.cluster,
+                    takeover,
+                    lines,
+                    &listener,
+                    (from, call.timeout()),
+                );
+                // A recovery is no goal. Its leader learns of an interrupt by the end of the stream.
+                tokio::select! {
+                    biased;
+                    () = listener.closed() => return,
+                    passed = Box::pin(passed) => passed,
+                }
+            }
+            _ => pass_lines(&router.cluster, lines, &listener, from).await,
         };
         let redirect = match passed {
             Passed::Ended => return,
-            Passed::Lost(_) if is_recovery => {
-                let last = line(Kind::End, LOST_RECOVERY.to_owned());
-                return drop(
-                    listener.send(Progress { outcome: Outcome::Failed.into(), ..last }).await,
-                );
-            }
             Passed::Lost(0) if from == Origin::Operator && call.is_repeatable() => {
                 line(Kind::End, LOST_BEFORE.to_owned())
             }
@@ -120,6 +128,28 @@ pub(crate) async fn relay(
     let last = Progress { outcome: outcome.into(), goal, ..line(Kind::End, text) };
     // The send fails only if the client has disconnected.
     drop(listener.send(last).await);
+}
+
+/// Like [`pass_lines`], but reports the result itself if the leader is lost.
+async fn pass_recovery(
+    cluster: &AgentContext,
+    takeover: Takeover,
+    lines: ProgressStream,
+    listener: &mpsc::Sender<Progress>,
+    (from, timeout): (Origin, Duration),
+) -> Passed {
+    let passed = tokio::select! {
+        biased;
+        passed = pass_lines(cluster, lines, listener, from) => passed,
+        () = takeover.is_due(), if from == Origin::Operator => Passed::Lost(0),
+    };
+    if !matches!(passed, Passed::Lost(_)) {
+        return passed;
+    }
+    let lost = || ended(Outcome::Failed, LOST_RECOVERY.to_owned());
+    let lines = takeover.lines(timeout).await.unwrap_or_else(lost);
+    pass_lines(cluster, lines, listener, from).await;
+    Passed::Ended
 }
 
 /// Repeats a drain with each new leader, because the leader's own host may be the one that reboots.
