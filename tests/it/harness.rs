@@ -13,6 +13,7 @@ pub(crate) mod grow;
 pub(crate) mod history;
 pub(crate) mod hosts;
 pub(crate) mod http;
+pub(crate) mod logs;
 pub(crate) mod lossy;
 pub(crate) mod manager;
 pub(crate) mod mount;

@@ -3,6 +3,8 @@
 //! It appends the test's CPU time, duration and name to `$COSTS_FILE`. If `$SKIPPED_DIR` is set, a
 //! test that fails for lack of a tool leaves its reason there (tests/oracle/skip.rs). nextest has no
 //! status for that, so the runner exits with status 0, and `scripts/test` lists the test as skipped.
+//!
+//! Each attempt gets a directory below `$FAILED_DIR` for its logs, which is deleted if it passes.
 #![expect(
     clippy::disallowed_methods,
     reason = "this program reads its environment, starts a process and measures real time"
@@ -41,6 +43,13 @@ fn main() -> Result<ExitCode> {
     if let Some(file) = &skip_reason {
         command.env("SKIP_REASON_FILE", file);
     }
+    let attempt = env::var("NEXTEST_ATTEMPT").unwrap_or_else(|_| "1".to_owned());
+    let logs =
+        env::var_os("FAILED_DIR").map(|dir| Path::new(&dir).join(format!("{test}.{attempt}")));
+    if let Some(logs) = &logs {
+        fs::create_dir_all(logs).context("cannot create a directory in $FAILED_DIR")?;
+        command.env("ATTEMPT_DIR", logs);
+    }
 
     let started = Instant::now();
     let status = run(&mut command)?;
@@ -48,8 +57,10 @@ fn main() -> Result<ExitCode> {
     match skip_reason.filter(|file| file.exists()) {
         Some(file) if status == 0 => fs::remove_file(file)?,
         Some(_) => {}
+        None if status == 0 => {}
         None => return Ok(ExitCode::from(status)),
     }
+    logs.map_or(Ok(()), fs::remove_dir_all)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -34,6 +34,20 @@ fn a_failure_stands_unless_the_test_lacks_a_tool_and_may_be_skipped() -> Result<
 }
 
 #[test]
+fn only_the_logs_of_a_failed_attempt_are_kept() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (directory, failed) = (directory.path(), directory.path().join("failed"));
+    let script = "echo $NEXTEST_ATTEMPT >$ATTEMPT_DIR/agent.log; [ $NEXTEST_ATTEMPT = 2 ]";
+    for attempt in ["1", "2"] {
+        let mut runner = runner(directory, script);
+        runner.env("FAILED_DIR", &failed).env("NEXTEST_ATTEMPT", attempt).status()?;
+    }
+    assert_eq!(fs::read_to_string(failed.join("example.1/agent.log"))?, "1\n");
+    assert_eq!(fs::read_dir(failed)?.count(), 1);
+    Ok(())
+}
+
+#[test]
 fn the_cpu_time_of_an_orphan_is_counted() -> Result<()> {
     let directory = tempfile::tempdir()?;
     // The kernel kills the orphan after one second of CPU time.

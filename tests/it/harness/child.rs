@@ -15,7 +15,7 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{panics, wait};
+use super::{logs, wait};
 
 /// A process and its log file.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl Drop for Process {
         self.kill();
         let mut log = Vec::new();
         drop(self.own_log.read_to_end(&mut log));
-        panics::check_output(&self.log.display().to_string(), &String::from_utf8_lossy(&log));
+        logs::collect(&self.log, &log);
     }
 }
 

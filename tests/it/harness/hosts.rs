@@ -417,7 +417,7 @@ impl Drop for Hosts {
                 if left.is_empty() { Ok(()) } else { Err(left) }
             });
         drop(gone);
-        super::panics::check_logs(self.root.path());
+        super::logs::collect_all(self.root.path());
     }
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{ctl::Said, oracle, panics, ports::Port, wait};
+use super::{ctl::Said, logs, oracle, ports::Port, wait};
 
 /// A managed cluster in its own directory. Dropping it kills all its processes.
 #[derive(Debug)]
@@ -210,6 +210,6 @@ impl Drop for Managed {
                 if left.is_empty() { Ok(()) } else { Err(left) }
             });
         drop(gone);
-        panics::check_logs(self.root.path());
+        logs::collect_all(self.root.path());
     }
 }

@@ -4,8 +4,6 @@
 //! The checks run in destructors, which must go on to stop processes. So they do not fail the test
 //! itself: the record fails `scripts/test`.
 
-use std::{fs, path::Path};
-
 use parking_lot::Mutex;
 
 use super::{note, safety};
@@ -48,24 +46,4 @@ pub(crate) fn check_output(source: &str, output: &str) {
         let violation = safety::broken(&format!("undeclared panic in {source}: {panic}"));
         note(&format!("{violation:#}"));
     }
-}
-
-/// Checks every log file below `directory`, including rotated ones. Call this after the processes
-/// have exited.
-#[expect(clippy::filetype_is_file, reason = "a log may be a link to a device, which never ends")]
-pub(crate) fn check_logs(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
-        if kind.is_dir() {
-            check_logs(&path);
-        } else if kind.is_file() && is_log(&entry.file_name().to_string_lossy()) {
-            let log = fs::read(&path).unwrap_or_default();
-            check_output(&path.display().to_string(), &String::from_utf8_lossy(&log));
-        }
-    }
-}
-
-/// An agent that a command starts has its standard error in `agent.err`.
-fn is_log(name: &str) -> bool {
-    [".log", ".err"].iter().any(|extension| name.contains(extension))
 }

@@ -133,7 +133,7 @@ impl Hosts {
     #[expect(clippy::disallowed_methods, reason = "simulates lost disks")]
     pub(crate) fn erase(&mut self, number: u8) -> Result<()> {
         self.power_off(number)?;
-        crate::harness::panics::check_logs(&self.root_of(number));
+        crate::harness::logs::collect_all(&self.root_of(number));
         self.disks.remove(&number);
         fs::remove_dir_all(self.own_etc(number)?)?;
         fs::remove_dir_all(self.root_of(number)).context("erase the host")
