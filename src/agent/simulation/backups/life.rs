@@ -44,7 +44,7 @@ const EVENTS: [(Event, u32); 26] = [
     (Event::Command(Command::Verify), 2),
     (Event::Command(Command::Prune), 3),
     (Event::Restore, 2),
-    (Event::InterruptedRestore, 4),
+    (Event::InterruptedRestore, 6),
     (Event::Host(HostFault::Election), 2),
     (Event::Host(HostFault::AgentCrash), 3),
     (Event::Host(HostFault::NodeCrash), 2),
@@ -90,7 +90,7 @@ pub(in crate::simulation) async fn run(operator: &mut Operator) {
         match event {
             Event::Command(command) => start(&world, command, index),
             Event::Restore => drop(restore::run(operator, index).await),
-            Event::InterruptedRestore => restore::interrupt(operator, index).await,
+            Event::InterruptedRestore => restore::interrupt(operator).await,
             Event::Host(fault) => schedule::inject(&world, fault, index),
             Event::Blackout => {
                 (0..operator.size).for_each(|it| schedule::inject(&world, HostFault::PowerCut, it));

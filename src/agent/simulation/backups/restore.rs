@@ -111,8 +111,9 @@ fn check_snapshot(world: &mut World, disk: &dyn disk::Disk, file: &Path, state: 
 }
 
 /// Restores a healthy cluster of three, and cuts one host's power once the members are being stopped.
-pub(super) async fn interrupt(operator: &Operator, index: usize) {
+pub(super) async fn interrupt(operator: &Operator) {
     let world = &operator.world;
+    let index = world.lock().rng.random_range(0..operator.size);
     let is_healthy = |world: &World| {
         let is_up = |it| {
             world.serving(it).is_some()

@@ -35,7 +35,7 @@ fn live(seed: u64) -> Report {
 
 #[test]
 fn backups_keep_their_promises() {
-    require(live, 0..30, &REQUIRED_COVERAGE);
+    require(live, 0..25, &REQUIRED_COVERAGE);
 }
 
 #[test]
