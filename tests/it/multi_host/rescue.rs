@@ -23,6 +23,7 @@ use crate::harness::{
     documents,
     hosts::{Hosts, Profile, joined},
     oracle::Kind,
+    past_backups::cluster_dir,
     phrases, wait,
 };
 
@@ -309,13 +310,20 @@ fn soak_a_restore_whose_staged_directories_are_lost_can_be_repeated() -> Result<
     let archive = |number| hosts.data_dir(number).with_file_name("archive");
     let staged = |number| hosts.data_dir(number).with_extension("e2");
     let restore = ["restore", "--yes", "--revision", &revision, "--timeout", "90s"];
+    let latest_backup = || {
+        let dirs = ALL.iter().filter_map(|it| cluster_dir(&hosts.backup_dir(*it)).ok());
+        let files = dirs.flat_map(fs::read_dir).flatten().flatten();
+        let ids =
+            files.filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
+        ids.filter(|id| !id.contains('.')).max()
+    };
+    let earlier = latest_backup();
     let restoring = hosts.run_in_background(&restore);
-    // Building one directory again leaves time between the staging and the installation.
-    let prepared = hosts.data_dir(15).with_extension("e0");
-    wait::until_blocking(SOON, "the directory is prepared", || {
-        fs::metadata(prepared.join("member"))
+    wait::until_blocking(SOON, "the backup that follows the preparation exists", || {
+        Some(latest_backup()).filter(|it| *it != earlier).ok_or(&earlier)
     })?;
-    wipe(&prepared)?;
+    // Building one directory again leaves time between the staging and the installation.
+    wipe(&hosts.data_dir(15).with_extension("e0"))?;
     for number in [16, 17] {
         wait::until_blocking(SOON, "the directory is staged", || fs::metadata(staged(number)))?;
         fs::write(archive(number), "")?;
