@@ -22,6 +22,7 @@ use std::{io::ErrorKind, path::PathBuf, time::Duration};
 
 use backup::V2Facts;
 use spec::ClusterSpec;
+use tokio::signal::unix::Signal;
 use tonic::transport::Channel;
 use wire::agentpb::{
     HelloRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
@@ -428,11 +429,13 @@ async fn list_backups(
     }
 }
 
-/// Asks the agents to restore the snapshot, and follows their progress.
+/// Asks the agents to restore the snapshot, and follows their progress. `interrupts` must have
+/// listened since the caller's last step, because a new listener misses earlier signals.
 async fn run_restore(
     agent: &mut AgentClient<Channel>,
     snapshot: &Staged,
     arguments: &RestoreRequest,
+    mut interrupts: Signal,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
     let request = RecoverRequest {
@@ -452,8 +455,9 @@ async fn run_restore(
     let interrupted = "interrupted. This cancels the restore, unless it was already stopping the nodes. In that case it continues, and `etcd-manager report` shows it";
     // The agent may search for a leader before it responds.
     let response = tokio::select! {
+        biased;
+        _ = interrupts.recv() => return Err(Failure::new(HELD, interrupted)),
         response = agent.recover(request) => response,
-        _ = tokio::signal::ctrl_c() => return Err(Failure::new(HELD, interrupted)),
     };
     let done = match response {
         Ok(lines) => {
@@ -462,6 +466,7 @@ async fn run_restore(
             tokio::select! {
                 biased;
                 done = following => done,
+                _ = interrupts.recv() => Err(Failure::new(HELD, interrupted)),
                 never = Box::pin(presence::report(agent, snapshot.id)) => match never {},
             }
         }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use spec::{ClusterSpec, Loaded};
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 use wire::agentpb::{EvidenceResponse, agent_client::AgentClient};
 
@@ -188,6 +189,7 @@ impl Destination {
         snapshot: &Uploaded,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
-        Box::pin(run_restore(agent, &snapshot.0, &self.0, reporter)).await
+        let interrupts = signal(SignalKind::interrupt())?;
+        Box::pin(run_restore(agent, &snapshot.0, &self.0, interrupts, reporter)).await
     }
 }

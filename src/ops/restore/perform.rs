@@ -111,7 +111,7 @@ impl Job<'_> {
         let audited =
             Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter)
                 .await;
-        let done = run_restore(agent, &staged, arguments, reporter).await;
+        let done = run_restore(agent, &staged, arguments, interrupts, reporter).await;
         audited.end(exit_status(&done), "", reporter).await;
         clean_up(agent, &done, file, &staged.path, upload_to.is_some(), reporter).await;
         done
