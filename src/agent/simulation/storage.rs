@@ -90,6 +90,8 @@ pub(super) struct Promises {
     pub(super) excused: Vec<Revisions>,
     /// Until then, the agents may not know of some damage.
     pub(super) unaware_until: Option<Instant>,
+    /// The revisions of all backups that have been listed.
+    pub(super) backups: Vec<Revisions>,
     /// The verified backups that have been compared with the model.
     pub(super) compared: BTreeSet<(BackupId, String)>,
     /// The sum of all jumps of a clock.

@@ -71,6 +71,8 @@ pub(super) async fn audit(shared: &SharedWorld) -> Option<StatusReport> {
         catalog.check_all();
     }
     let restorable = Revisions::restorable(&catalog);
+    let listed = catalog.routes().into_iter().map(|it| FileId::Backup(it.manifest.id));
+    world.storage().promises.backups.extend(listed.map(Revisions::of));
     if let Some(range) = claim(world, &report) {
         let unknown =
             if may_be_unaware { Revisions::without(&[range], &restorable) } else { Vec::new() };
@@ -82,8 +84,10 @@ pub(super) async fn audit(shared: &SharedWorld) -> Option<StatusReport> {
     check_verified(world, &catalog);
     let has_loss = report.problems().iter().any(|it| it.code == ProblemCode::HistoryLost);
     world.coverage.extend(has_loss.then_some("loss reported"));
+    // After a jump back, a host takes pruned files for recent ones.
+    let has_jumped = !world.storage().promises.skew.is_zero();
     assert!(
-        !has_loss || world.storage().referee.is_disturbed(),
+        !has_loss || has_jumped || world.storage().referee.is_disturbed(),
         "a loss is reported although no file was harmed"
     );
     Some(report)
@@ -140,7 +144,7 @@ impl World {
 /// A reported state stays restorable for `keep-deltas`, and the latest one until a later one replaces it.
 fn check_promises(world: &mut World, restorable: &[Revisions]) {
     let storage = world.storage.as_ref().unwrap();
-    let Promises { reported, excused, skew, corrupt_since, compared, .. } = &storage.promises;
+    let Promises { reported, excused, skew, corrupt_since, backups, .. } = &storage.promises;
     let lost = Revisions::without(&Revisions::without(reported, excused), restorable);
     let latest = restorable.iter().map(|it| (it.epoch, it.last)).max();
     let kept = storage.settings.keep_deltas.saturating_sub(*skew + TOLERANCE);
@@ -158,7 +162,7 @@ fn check_promises(world: &mut World, restorable: &[Revisions]) {
             "invariant 1: {range} was reported, and nothing later is restorable"
         );
         // `keep-deltas` does not cover a backup that has no deltas.
-        let is_backup = compared.iter().any(|(id, _)| *range == Revisions::of(FileId::Backup(*id)));
+        let is_backup = backups.contains(range);
         assert!(
             may_trim || is_backup || age.is_none_or(|it| it >= kept),
             "invariant 4: {range} was reported, and is gone after {age:?}"

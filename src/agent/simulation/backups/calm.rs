@@ -10,9 +10,10 @@ use crate::simulation::{heal, operator::Operator, world::World};
 /// The longest back-off of a backup task is ten minutes.
 const CALM_MAX: Duration = Duration::from_secs(15 * 60);
 /// These describe the past or the settings, so they may remain.
-const LASTING: [ProblemCode; 4] = [
+const LASTING: [ProblemCode; 5] = [
     ProblemCode::HistoryLost,
     ProblemCode::MemberRestarted,
+    ProblemCode::PossibleDataLoss,
     ProblemCode::RetentionExceedsDisk,
     ProblemCode::DeltasTrimmed,
 ];
@@ -40,8 +41,7 @@ pub(super) async fn run(operator: &mut Operator) {
         if lacking.is_none() {
             problems = audit(&world).await.expect("all agents run").problems().clone();
             problems.retain(|it| !LASTING.contains(&it.code));
-            // A closed gap is reported for a while.
-            for host in hosts_with_closed_gaps(&world.lock()) {
+            for host in excused_hosts(&mut world.lock()) {
                 let at = problems
                     .iter()
                     .position(|it| it.code == ProblemCode::WritesNotRecorded && it.subject == host);
@@ -58,19 +58,18 @@ pub(super) async fn run(operator: &mut Operator) {
     }
 }
 
-fn hosts_with_closed_gaps(world: &World) -> Vec<Subject> {
-    let agents = world.agents.iter().filter(|(_, agent)| {
-        agent
-            .router
-            .cluster
-            .backups
-            .deltas
-            .lock()
-            .gap
-            .as_ref()
-            .is_some_and(|gap| gap.closed.is_some())
+/// One entry for each warning that a recorder may keep. A closed gap is reported for a while, and
+/// only an operator removes a corrupt member's deltas from the bucket.
+fn excused_hosts(world: &mut World) -> Vec<Subject> {
+    let storage = world.storage();
+    let may_conflict = storage.promises.corrupt_since.is_some() && storage.settings.has_bucket();
+    let hosts = world.agents.iter().flat_map(|(index, agent)| {
+        let deltas = agent.router.cluster.backups.deltas.lock();
+        let is_closed = deltas.gap.as_ref().is_some_and(|gap| gap.closed.is_some());
+        let count = usize::from(is_closed) + usize::from(may_conflict && deltas.conflict.is_some());
+        vec![Subject::Host(world.nodes[*index].host.clone()); count]
     });
-    agents.map(|(index, _)| Subject::Host(world.nodes[*index].host.clone())).collect()
+    hosts.collect()
 }
 
 /// The latest verified backup in each location.

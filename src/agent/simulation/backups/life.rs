@@ -35,11 +35,13 @@ enum Event {
     Host(HostFault),
     /// A power cut on all hosts.
     Blackout,
+    /// One member becomes corrupt while another is cut off, so that no majority agrees.
+    Dispute,
     Storage(Fault),
 }
 
 /// The events and their weights.
-const EVENTS: [(Event, u32); 26] = [
+const EVENTS: [(Event, u32); 27] = [
     (Event::Command(Command::Create), 3),
     (Event::Command(Command::Verify), 2),
     (Event::Command(Command::Prune), 3),
@@ -52,6 +54,7 @@ const EVENTS: [(Event, u32); 26] = [
     (Event::Host(HostFault::PowerCut), 1),
     (Event::Host(HostFault::DiskLoss), 1),
     (Event::Blackout, 1),
+    (Event::Dispute, 2),
     (Event::Storage(Fault::PowerCutInWrite), 4),
     (Event::Storage(Fault::WriteError), 2),
     (Event::Storage(Fault::FullDisk), 2),
@@ -94,6 +97,10 @@ pub(in crate::simulation) async fn run(operator: &mut Operator) {
             Event::Host(fault) => schedule::inject(&world, fault, index),
             Event::Blackout => {
                 (0..operator.size).for_each(|it| schedule::inject(&world, HostFault::PowerCut, it));
+            }
+            Event::Dispute => {
+                faults::inject(&world, Fault::CorruptMember, index);
+                schedule::inject(&world, HostFault::Partition, (index + 1) % operator.size);
             }
             Event::Storage(fault) => faults::inject(&world, fault, index),
         }

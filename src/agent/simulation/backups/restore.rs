@@ -8,7 +8,7 @@ use control::recovery::Phase;
 use rand::RngExt as _;
 use tokio::{
     sync::oneshot,
-    time::{Duration, Instant, sleep, timeout},
+    time::{Duration, Instant, sleep, timeout, timeout_at},
 };
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Status};
@@ -32,6 +32,8 @@ use crate::{
 
 /// The longest time for which one failed host may keep the others stopped.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The command's `--timeout`.
+const COMMAND_MAX: Duration = Duration::from_secs(120);
 
 /// Restores a random state through the agent on a host. Returns the last line, unless that agent crashes.
 pub(in crate::simulation) async fn run(operator: &Operator, index: usize) -> Option<Progress> {
@@ -92,7 +94,7 @@ async fn command(world: &SharedWorld, router: &RequestRouter) -> Result<Progress
         restores: true,
         snapshot,
         snapshot_host: host,
-        timeout_ms: 120_000,
+        timeout_ms: base::millis(COMMAND_MAX),
         ..recover_request()
     };
     let lines = Box::pin(router.submit(Request::new(request), Call::Recover)).await?.into_inner();
@@ -125,7 +127,7 @@ pub(super) async fn interrupt(operator: &Operator) {
     if !is_healthy(&world.lock()) {
         return;
     }
-    let before = world.lock().etcd().epoch;
+    let (before, asked) = (world.lock().etcd().epoch, Instant::now());
     let mut end = start(world, index);
     if !operator
         .wait_until(PAUSE_MAX, |it| it.log.state().recovery.is_some() || !end.is_empty())
@@ -157,7 +159,8 @@ pub(super) async fn interrupt(operator: &Operator) {
         "invariant 9: two hosts do not serve {:?} after the third has failed",
         cut.elapsed()
     );
-    if let Ok(Ok(end)) = timeout(2 * PAUSE_MAX, &mut end).await {
+    // A command that times out reports no result.
+    if let Ok(Ok(end)) = timeout_at(asked + COMMAND_MAX, &mut end).await {
         sleep(Duration::from_secs(5)).await;
         let world = world.lock();
         let (is_restored, says_so) = (
