@@ -30,6 +30,8 @@ pub(crate) enum BackupError {
 pub(crate) enum Transient {
     #[error("no node is healthy")]
     NoHealthyNode,
+    #[error("the cluster was restored or recovered while the backup was waiting for a snapshot")]
+    NewEpoch,
     /// A call to an etcd member failed.
     #[error("{0}")]
     Member(String),

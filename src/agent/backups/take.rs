@@ -192,6 +192,10 @@ async fn receive(
     let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
     let messages = client.snapshot().await.map_err(BackupError::member)?;
     let messages = started(messages, limit).await?;
+    // A member of the next generation has the same address.
+    if cluster.control.state().serving_lineage().is_none_or(|it| it.epoch.get() != dirs.epoch) {
+        return Err(Transient::NewEpoch.into());
+    }
     let mut reception = Reception::new(&dirs.scratch, free_space, dirs.spec.rate);
     let chunks = messages.then(|message| {
         let counted = reception.count(message);
