@@ -7,6 +7,7 @@
 #[expect(dead_code, reason = "the other system tests use the rest")]
 mod harness {
     pub(crate) mod ctl;
+    pub(crate) mod logs;
     pub(crate) mod manager;
     pub(crate) mod oracle;
     pub(crate) mod panics;

@@ -32,6 +32,7 @@ mod watch;
 #[expect(dead_code, unused_imports, unused_macros, reason = "the system tests use the rest")]
 mod harness {
     pub(crate) mod child;
+    pub(crate) mod logs;
     pub(crate) mod mount;
     pub(crate) mod netns;
     pub(crate) mod oracle;
