@@ -41,6 +41,7 @@ pub mod history;
 mod hosts;
 mod init;
 mod maintenance;
+pub mod member_snapshot;
 mod pending;
 mod progress;
 mod quorum_loss;

@@ -21,23 +21,17 @@ pub fn require_free_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result
     if bytes <= free_space(disk, dir)? {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::StorageFull, no_space(dir, bytes)))
+    // The text omits the free space, because each different one would be recorded as a new event.
+    let (dir, bytes, reserve) = (dir.display(), shown_bytes(bytes), shown_bytes(DISK_RESERVE));
+    let text = format!(
+        "not enough disk space in {dir}: up to {bytes} is needed, plus a reserve of {reserve}"
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
 
 /// Returns how many bytes may be written to an existing directory.
 pub fn free_space(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
     Ok(disk.free_bytes(dir)?.saturating_sub(DISK_RESERVE))
-}
-
-/// The message for a lack of disk space. It omits the free space, because each different text would
-/// be recorded as a new event.
-#[must_use]
-pub fn no_space(dir: &Path, bytes: u64) -> String {
-    let (bytes, reserve) = (shown_bytes(bytes), shown_bytes(DISK_RESERVE));
-    format!(
-        "not enough disk space in {}: up to {bytes} is needed, plus a reserve of {reserve}",
-        dir.display()
-    )
 }
 
 /// A disk whose writes fail with `StorageFull` before they take its reserve. Work on it needs no

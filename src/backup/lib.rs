@@ -70,7 +70,7 @@ pub use deletion::{Deletion, Reason, StillNeeded};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
 pub use directory::{Directory, ListedDirectory};
-pub use free_space::{WatchedDisk, free_space, no_space, require_free_space};
+pub use free_space::{WatchedDisk, free_space, require_free_space};
 pub use id::{BackupId, IdError, find};
 pub use inventory::{FileId, Inventory, ListedLocation};
 pub use job_record::{EpochCause, IncludedFiles, JobRecord};

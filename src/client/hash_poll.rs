@@ -149,7 +149,8 @@ impl HashPoll {
             Comparison { is_level, ..Comparison::new(self.count, revision, answers) };
         if comparison.verdict.has_disagreement() {
             let voters = reached.iter().filter_map(|(_, it)| it.as_ref().ok());
-            let clients = Vec::from_iter(voters.map(|(it, status)| it.client.for_scan(status)));
+            let clients =
+                Vec::from_iter(voters.map(|(it, status)| it.client.for_scan(status.db_bytes)));
             if may_be_compacting(&comparison, &clients).await {
                 comparison.verdict = HashVerdict::Inconclusive;
             }

@@ -30,7 +30,7 @@ impl Client {
         status: &MemberStatus,
         revision: i64,
     ) -> Result<(KeysHash, MemberId), ClientError> {
-        let slow = self.for_scan(status);
+        let slow = self.for_scan(status.db_bytes);
         // An idle cluster is often compacted at its current revision. Asked for that number, stock
         // etcd refuses or returns the cached hash; asked for 0, it reads the store.
         if status.revision.get() == revision {
@@ -48,8 +48,13 @@ impl Client {
         }
     }
 
-    pub(crate) fn for_scan(&self, status: &MemberStatus) -> Self {
-        let limit = SCAN_MAX + scan_time(status.db_bytes);
+    /// A client for calls that read the member's whole database.
+    pub async fn for_whole_database(&self) -> Self {
+        self.for_scan(self.status().await.map_or(0, |it| it.db_bytes))
+    }
+
+    pub(crate) fn for_scan(&self, db_bytes: u64) -> Self {
+        let limit = SCAN_MAX + scan_time(db_bytes);
         self.with_request_timeout(limit.max(self.options().request_timeout))
     }
 

@@ -48,6 +48,17 @@ impl Client {
         }
     }
 
+    /// Makes a linearizable read. Afterwards, the member has applied all earlier writes.
+    ///
+    /// # Errors
+    /// The member is unhealthy, or the login has failed, so that no read was made.
+    pub async fn catch_up(&self) -> Result<(), ClientError> {
+        match self.health().await?.refusal {
+            Some(error @ ClientError::WrongUser { .. }) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the reason why the client may not administer the cluster, if there is one. With
     /// authentication enabled, that needs the `root` role.
     ///

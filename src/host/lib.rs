@@ -96,7 +96,7 @@ pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_request,
 };
 pub use recovery::watched_tool::RECOVERY_RESERVE;
-pub use storage::transfer::{Chunks, TransferError, read_chunks, write_chunks};
+pub use storage::transfer::{Chunks, STALL_MAX, TransferError, read_chunks, write_chunks};
 pub use storage::v2_keys::{cluster_in, node_v2_keys, running_v2_keys, v2_keys_in};
 pub use tasks::hooks::{HOOK_PATH, hook_of, run_hook};
 pub use tasks::run_tasks;

@@ -12,6 +12,12 @@ const OWNERS: &[(&str, &[&str], &str)] = &[
     ("HashVerdict::of(", &["src/client/hash_poll.rs"], "`HashPoll`"),
     ("Comparison::new(", &["src/client/hash_poll.rs"], "`HashPoll`"),
     ("verdict::source(", &[], "`HashPoll::confirm`"),
+    ("HashPoll::confirm(", &["src/agent/member_snapshot.rs"], "`member_snapshot::describe`"),
+    (
+        "SnapshotResponse,",
+        &["src/agent/member_snapshot.rs", "src/client/members.rs"],
+        "`Reception`",
+    ),
     ("verdict::confirmed(", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
     (".confirmed_by.", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
     (

@@ -236,9 +236,9 @@ async fn receive(
     let part = begin.await?;
     let reopen = |offset| resume(cluster, from, &manifest, offset).boxed();
     let parts = host::resuming(Some(contents(chunks)), reopen, |content, _| Ok(content)).boxed();
-    let expected = (manifest.stored.sha256.clone(), manifest.stored.bytes);
-    let written =
-        host::write_chunks(dirs.disk(), part.clone(), parts, Some(expected)).boxed().await;
+    let expected = Some((manifest.stored.sha256.clone(), manifest.stored.bytes));
+    let written = host::write_chunks(dirs.disk(), part.clone(), parts, expected, host::STALL_MAX);
+    let written = written.boxed().await;
     let (finished, disk) = (store.clone(), dirs.disk());
     let finish = dirs.work(dir, move || match written {
         Ok(()) => finished.finish(&part, &manifest),

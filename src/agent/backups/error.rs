@@ -7,7 +7,10 @@ use base::ErrorChain;
 use bucket::{ConfigError, ProbeError};
 use control::{BackupFailure, ControlError};
 
-use crate::{maintenance::comparison::confirm::Unconfirmed, progress::AWAITS_RESTORE};
+use crate::{
+    maintenance::comparison::confirm::Unconfirmed, member_snapshot::SnapshotError,
+    progress::AWAITS_RESTORE,
+};
 
 /// Why a backup operation did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -103,10 +106,6 @@ pub(crate) enum Failure {
     Io(io::Error),
     #[error(transparent)]
     Probe(ProbeError),
-    #[error(transparent)]
-    Transfer(host::TransferError),
-    #[error("{}", backup::no_space(path, *bytes))]
-    NoSpace { path: PathBuf, bytes: u64 },
     #[error("{0}")]
     NotWritable(String),
     #[error("{}", .0.join("; "))]
@@ -171,6 +170,15 @@ impl BackupError {
 impl From<io::Error> for BackupError {
     fn from(error: io::Error) -> Self {
         Failure::Io(error).into()
+    }
+}
+
+impl From<SnapshotError> for BackupError {
+    fn from(error: SnapshotError) -> Self {
+        match error {
+            SnapshotError::Disk(error) => error.into(),
+            other => Self::member(other),
+        }
     }
 }
 

@@ -170,7 +170,7 @@ impl Comparer {
 
     async fn compare(&mut self, pass: &Pass<'_>, input: &ComparisonInput) {
         let started = Instant::now();
-        let comparison = pass.voters.compare(pass.cluster, Scope::All).await;
+        let comparison = pass.voters.poll(pass.cluster).compare(Scope::All).await;
         let took = started.elapsed();
         // Listing alarms adds an entry to the log. Only etcd 3.3 needs it, because its status lacks them.
         let is_old = |it: &&plan::NodeObservation| {

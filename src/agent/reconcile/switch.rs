@@ -163,7 +163,7 @@ impl Reconciler {
             return None;
         }
         active.progress.waiting("comparing the members' hashes".to_owned());
-        let comparison = Box::pin(voters.compare(&self.cluster, Scope::All)).await;
+        let comparison = Box::pin(voters.poll(&self.cluster).compare(Scope::All)).await;
         let (revision, answers) = (comparison.revision, comparison.lines().join(", "));
         let is_agreed = agrees(&comparison, leaving);
         let differs = comparison.verdict.has_disagreement();
@@ -202,7 +202,7 @@ impl Reconciler {
         let (_, Hash { revision, digest }) =
             self.switch.original.filter(|(converted_in, _)| *converted_in == spec_revision)?;
         let scope = Scope::Confirm { node: &voters.nodes.first()?.name, revision: Some(revision) };
-        let after = voters.compare(&self.cluster, scope).await;
+        let after = voters.poll(&self.cluster).compare(scope).await;
         let (before, answers) = (HashResponse::Hash(digest), after.lines().join(", "));
         let note = match has_changed(digest, &after) {
             Some(true) => {

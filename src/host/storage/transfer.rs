@@ -21,8 +21,8 @@ const CHUNKS_AHEAD: usize = 4;
 /// The file is synced after every this many bytes, because one large sync would stall the WAL of a
 /// member on the same disk.
 const SYNC_BYTES: u64 = 32 << 20;
-/// A transfer is abandoned after this long without a chunk.
-const STALL: Duration = Duration::from_secs(30);
+/// A transfer between the hosts is abandoned after this long without a chunk.
+pub const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Why a file was not received intact. The partial file is useless.
 #[derive(Debug, thiserror::Error)]
@@ -30,8 +30,8 @@ pub enum TransferError {
     /// The sender or the connection failed.
     #[error("{}", ErrorChain(&**.0))]
     Interrupted(BoxError),
-    #[error("no data received for {STALL:?}")]
-    Stalled,
+    #[error("no data received for {0:?}")]
+    Stalled(Duration),
     #[error("received more than the expected {expected} bytes")]
     TooLong { expected: u64 },
     #[error("received only {received} of {expected} bytes")]
@@ -89,15 +89,16 @@ pub async fn write_chunks<E: Into<BoxError>>(
     file: PathBuf,
     mut incoming: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<(String, u64)>,
+    stall: Duration,
 ) -> Result<(), TransferError> {
     let (chunks, mut queue) = mpsc::channel(CHUNKS_AHEAD);
     let receive = async move {
         loop {
-            let chunk = match tokio::time::timeout(STALL, incoming.next()).await {
+            let chunk = match tokio::time::timeout(stall, incoming.next()).await {
                 Ok(Some(Ok(chunk))) => chunk,
                 Ok(Some(Err(reason))) => return Err(TransferError::Interrupted(reason.into())),
                 Ok(None) => return Ok(()),
-                Err(_elapsed) => return Err(TransferError::Stalled),
+                Err(_elapsed) => return Err(TransferError::Stalled(stall)),
             };
             if chunks.send(chunk).await.is_err() {
                 return Ok(());
@@ -200,7 +201,8 @@ mod tests {
             let desired = Some((sum.clone(), content.len() as u64));
             let disk = Arc::new(SimDisk::new());
             let incoming = futures::stream::iter(chunks);
-            let written = write_chunks(disk, "/image.part".into(), incoming, desired).await;
+            let written =
+                write_chunks(disk, "/image.part".into(), incoming, desired, STALL_MAX).await;
             assert_eq!(written.is_ok(), right);
         }
     }

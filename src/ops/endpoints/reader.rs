@@ -1,24 +1,27 @@
 //! A client for one member that has no call that changes the cluster. It also lacks `AuthStatus`,
 //! whose log entry etcd 3.4 cannot apply.
 
-use std::{io, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
-use agent::doctor::metrics::Metrics;
-use base::{MemberId, Revision, limits::scan_time};
-use client::{Client, ClientError, HEALTH_KEY, Member, MemberStatus};
-use disk::DiskFile;
+use agent::{
+    doctor::metrics::Metrics,
+    member_snapshot::{Outvoted, Reception, SnapshotError, describe},
+};
+use backup::{Content, Manifest, SnapshotFacts};
+use base::MemberId;
+use client::{Client, ClientError, Confirmation, HEALTH_KEY, HashPoll, Member, MemberStatus};
 use host::Counters;
 use tls::{Certificate, ClientTls};
 use tokio::time::timeout;
 use tonic::transport::Uri;
-use verdict::KeysHash;
 
 use super::{EndpointOptions, Endpoints};
+use crate::environment::Environment;
 
 /// The timeout of a call that does not read the database.
 const PROBE_MAX: Duration = Duration::from_secs(5);
-/// The longest wait for a part of a snapshot. The first may take longer: `etcd-node` reads its database beforehand.
-const CHUNK_MAX: Duration = Duration::from_secs(120);
+/// The longest wait between two parts of a snapshot, which may cross a worse link than the agents'.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(120);
 /// The connections that are made to reach a certain member through a balancer.
 const BALANCED_MAX: usize = 6;
 
@@ -26,16 +29,6 @@ pub(crate) struct MemberReader {
     pub(crate) url: String,
     pub(super) client: Client,
     page_tls: Option<ClientTls>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SnapshotError {
-    #[error("{}", super::describe(.0))]
-    Client(#[from] ClientError),
-    #[error("{0}")]
-    Stream(String),
-    #[error("cannot write the snapshot: {0}")]
-    Disk(#[from] io::Error),
 }
 
 impl MemberReader {
@@ -56,25 +49,26 @@ impl MemberReader {
 
     /// Makes a linearizable read. Afterwards, the member has applied all earlier writes.
     pub(crate) async fn catch_up(&self) -> Result<(), ClientError> {
-        match Box::pin(self.client.health()).await?.refusal {
-            Some(error @ ClientError::WrongUser { .. }) => Err(error),
-            _ => Ok(()),
-        }
+        Box::pin(self.client.catch_up()).await
     }
 
-    pub(crate) async fn snapshot(&self, file: &dyn DiskFile) -> Result<u64, SnapshotError> {
-        self.catch_up().await?;
-        Box::pin(receive_snapshot(&self.client, file, |_, _| ())).await
+    pub(crate) async fn snapshot(
+        &self,
+        file: PathBuf,
+        Environment { disk, meter, .. }: &Environment,
+    ) -> Result<u64, SnapshotError> {
+        let reception = Reception { disk: disk.clone(), file, rate: None, stall: STALL_MAX };
+        reception.run(&self.client, |bytes, total| meter.set("receiving", bytes, total)).await
     }
 
-    /// `None` after a compaction, for example.
-    pub(crate) async fn hash(&self, revision: i64) -> Option<KeysHash> {
-        Box::pin(self.client.hash_at(revision)).await.ok()
-    }
-
-    pub(crate) async fn count_keys(&self, revision: i64) -> Option<u64> {
-        let client = Box::pin(for_scan(&self.client)).await;
-        Box::pin(client.count_keys(Revision::from(revision))).await.ok()
+    /// See [`describe`].
+    pub(crate) async fn describe<F: Future<Output = HashPoll>>(
+        &self,
+        (node, at_s): (&str, u64),
+        snapshot: (SnapshotFacts, Content),
+        voters: impl Fn() -> F,
+    ) -> (Result<Manifest, Outvoted>, Confirmation) {
+        describe((node, &self.client), at_s, snapshot, voters).await
     }
 
     /// All values are absent if the client port serves no metrics.
@@ -152,37 +146,4 @@ pub(crate) async fn certificate_at(url: &str, tls: &ClientTls) -> Option<Certifi
     };
     let stream = timeout(PROBE_MAX, Box::pin(connect)).await.ok()??;
     Certificate::parse(stream.peer_certificates().first()?).ok()
-}
-
-/// A client for a call that reads the member's whole database.
-async fn for_scan(member: &Client) -> Client {
-    let bytes = member.status().await.map_or(0, |it| it.db_bytes);
-    member.with_request_timeout(CHUNK_MAX + scan_time(bytes))
-}
-
-/// Writes a member's snapshot to an empty file, and returns its size. `progress` gets the bytes
-/// received and their total.
-pub(crate) async fn receive_snapshot(
-    member: &Client,
-    file: &dyn DiskFile,
-    mut progress: impl FnMut(u64, u64),
-) -> Result<u64, SnapshotError> {
-    let member = for_scan(member).await;
-    let (mut chunks, mut bytes) = (member.snapshot().await?, 0);
-    loop {
-        let limit = if bytes == 0 { member.options().request_timeout } else { CHUNK_MAX };
-        let chunk = match timeout(limit, chunks.message()).await {
-            Ok(Ok(Some(chunk))) => chunk,
-            Ok(Ok(None)) => break,
-            Ok(Err(status)) => return Err(SnapshotError::Stream(status.message().to_owned())),
-            Err(_elapsed) => {
-                return Err(SnapshotError::Stream("the transfer has stalled".to_owned()));
-            }
-        };
-        file.write_at(&chunk.blob, bytes)?;
-        bytes += chunk.blob.len() as u64;
-        progress(bytes, bytes + chunk.remaining_bytes);
-    }
-    file.sync()?;
-    Ok(bytes)
 }

@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use agent::member_snapshot::SnapshotError;
 use backup::{Backlog, BacklogError, Position, Recording, RecordingError};
 use base::{Clock, ClusterId, shown_bytes};
 use client::Client;
@@ -16,10 +17,7 @@ use super::{
     source::{self, SourceCluster},
     workspace::{MigrationState, Opening, Workspace},
 };
-use crate::{
-    endpoints::reader::{SnapshotError, receive_snapshot},
-    reporter::Reporter,
-};
+use crate::reporter::Reporter;
 
 /// How often in a row a compaction or a damaged file may restart the work.
 const ATTEMPTS_MAX: u32 = 5;
@@ -351,13 +349,12 @@ async fn receive(
     workspace: &Workspace,
     reporter: &mut dyn Reporter,
 ) -> Result<u64, MigrateError> {
-    // A member sends its own state, which this read brings up to date.
+    // This checks the ID of its cluster.
     source::revision(member, cluster).await?;
-    let file = workspace.begin()?;
     let progress = |bytes: u64, total: u64| {
         reporter.update(&|| format!("{} of {}", shown_bytes(bytes), shown_bytes(total)));
     };
-    receive_snapshot(member, &*file, progress).await.map_err(|error| match error {
+    workspace.reception().run(member, progress).await.map_err(|error| match error {
         SnapshotError::Client(error) => MigrateError::Client(error),
         SnapshotError::Stream(reason) => broken("snapshot", member, &reason),
         SnapshotError::Disk(error) => MigrateError::Disk(error),

@@ -8,12 +8,13 @@ use std::{
     sync::Arc,
 };
 
+use agent::member_snapshot::Reception;
 use backup::{
     Base, Catalog, Deletion, Directory, FileId, History, LiveKeys, PendingDelta, Position, Reason,
     Scratch, Store, UNKNOWN_TTL,
 };
 use base::{ClusterId, ErrorChain, v2::V2Keys};
-use disk::{Disk, DiskFile, DiskLock, Open};
+use disk::{Disk, DiskLock, Open};
 use serde::{Deserialize, Serialize};
 use wire::leasepb::Lease;
 
@@ -22,7 +23,10 @@ use super::{
     error::MigrateError,
     v2_digest::V2Digest,
 };
-use crate::outcome::{Failure, REFUSED, USAGE};
+use crate::{
+    endpoints::reader::STALL_MAX,
+    outcome::{Failure, REFUSED, USAGE},
+};
 
 const SCHEMA: u32 = 1;
 const STATE: &str = "migration.state";
@@ -157,11 +161,10 @@ impl Workspace {
         Ok(Position { revision: facts.revision, puts: facts.puts.unwrap_or_default() })
     }
 
-    /// Opens an empty file for a new snapshot.
-    pub(super) fn begin(&self) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.disk.open(&self.directory.join(PART), Open::Create)?;
-        file.set_len(0)?;
-        Ok(file)
+    /// The destination of a new snapshot.
+    pub(super) fn reception(&self) -> Reception {
+        let (disk, file) = (self.disk.clone(), self.directory.join(PART));
+        Reception { disk, file, rate: None, stall: STALL_MAX }
     }
 
     /// Checks the new snapshot, and replaces the copy and its deltas with it.
@@ -186,7 +189,7 @@ impl Workspace {
         leases: &[Lease],
     ) -> io::Result<Position> {
         let (disk, file, part) = (&*self.disk, self.copy(), self.directory.join(PART));
-        drop(self.begin()?);
+        disk.open(&part, Open::Create)?.set_len(0)?;
         backup::require_free_space(disk, &self.directory, self.copy_bytes()?)?;
         let deltas = backup::ListedLocation::list(self.deltas.store())?;
         let base = Base { file: &file, epoch: EPOCH, position };

@@ -1,9 +1,10 @@
 //! Takes a snapshot from a healthy voter, for a backup or to measure the key space.
 
-use std::path::Path;
+use std::{future::ready, path::Path};
 
-use backup::{BackupId, Content, Manifest, SnapshotFacts, UnmanagedCluster, UsageQuery};
-use client::{Confirmation, HashPoll};
+use agent::member_snapshot::SnapshotError;
+use backup::{Content, Manifest, SnapshotFacts, UnmanagedCluster, UsageQuery};
+use client::Confirmation;
 use disk::Open;
 use futures::future::join_all;
 use verdict::Source;
@@ -17,7 +18,7 @@ use crate::{
         },
     },
     endpoints::{
-        EndpointOptions, answer::MemberAnswer, login_problem, missing_role, reader::SnapshotError,
+        EndpointOptions, answer::MemberAnswer, describe, login_problem, missing_role,
         view::ClusterView,
     },
     environment::Environment,
@@ -25,6 +26,8 @@ use crate::{
     private_dir,
     reporter::Reporter,
 };
+
+const DOCTOR: &str = "Run `etcd-manager doctor --endpoints URLS --cluster`";
 
 /// Measures the key space in a temporary snapshot.
 pub async fn usage(
@@ -172,29 +175,15 @@ async fn receive(
     environment: &Environment,
     path: &Path,
 ) -> Result<(SnapshotFacts, Content), Failure> {
-    let (disk, meter) = (&*environment.disk, &environment.meter);
-    let file = disk.open(path, Open::Create)?;
-    file.set_len(0)?;
-    backup::require_free_space(disk, path.parent().unwrap_or(path), source.status.db_bytes)?;
-    let (mut download, total) = (Box::pin(source.reader.snapshot(&*file)), source.status.db_bytes);
-    let received = loop {
-        meter.set("receiving", file.len()?, total);
-        if let Ok(result) =
-            tokio::time::timeout(crate::reporter::POLL_INTERVAL, &mut download).await
-        {
-            break result;
-        }
-    };
-    meter.add(total);
-    received.map_err(|error| {
-        let rejection = match &error {
-            SnapshotError::Client(error) => login_problem(error),
-            SnapshotError::Stream(message) => missing_role(message),
-            SnapshotError::Disk(_) => None,
+    source.reader.snapshot(path.to_owned(), environment).await.map_err(|error| {
+        let (rejection, text) = match error {
+            SnapshotError::Client(error) => (login_problem(&error), describe(&error)),
+            SnapshotError::Stream(message) => (missing_role(&message), message),
+            SnapshotError::Disk(error) => (None, format!("cannot write the snapshot: {error}")),
         };
-        rejection.map_or_else(|| Failure::failed(error.to_string()), |it| Failure::new(REFUSED, it))
+        rejection.map_or_else(|| Failure::failed(text), |it| Failure::new(REFUSED, it))
     })?;
-    Ok(backup::read_snapshot(disk, path)?)
+    Ok(backup::read_snapshot(&*environment.disk, path)?)
 }
 
 async fn take_from(
@@ -204,50 +193,26 @@ async fn take_from(
     environment: &Environment,
 ) -> Result<Taken, Failure> {
     let at_s = base::unix_ms(environment.clock.wall()) / 1000;
-    let (facts, snapshot) = receive(source, environment, path).await?;
-    let (reader, revision) = (&source.reader, facts.revision);
-    let node = view.unique_name_of(source.status.member);
-    let confirmation = HashPoll::confirm(|| std::future::ready(view.hash_poll()), &node, revision);
-    let (keys, confirmation) = tokio::join!(reader.count_keys(revision), Box::pin(confirmation));
-    let (warning, problem) = remarks(&confirmation, &node)?;
-    let hash = match confirmation.hash {
-        Some(hash) => Some(hash),
-        None => reader.hash(revision).await,
-    };
+    let snapshot = receive(source, environment, path).await?;
+    let (node, poll) = (view.unique_name_of(source.status.member), || ready(view.hash_poll()));
+    let (draft, confirmation) = source.reader.describe((&node, at_s), snapshot, poll).await;
+    let draft =
+        draft.map_err(|outvoted| Failure::failed(format!("{node}: {outvoted}. {DOCTOR}")))?;
+    let (warning, problem) = remarks(&confirmation, &node);
     let voters = view.voters().map(|it| (view.name_of(it.id), it.peer_urls.clone())).collect();
     let cluster =
         UnmanagedCluster { id: view.id, version: source.status.version.clone(), voters, job: None };
-    let draft = Manifest {
-        schema: 1,
-        id: BackupId { epoch: 1, revision, at_s },
-        cluster: String::new(),
-        uuid: String::new(),
-        node,
-        facts,
-        keys,
-        hash,
-        confirmed_by: Some(confirmation.source.confirmed_by()),
-        snapshot,
-        stored: Content::default(),
-        build: control::build_name().to_owned(),
-        manual: false,
-        pinned: false,
-        unmanaged: Some(Box::new(cluster)),
-        recipients: Vec::new(),
-    };
+    let draft = Manifest { unmanaged: Some(Box::new(cluster)), ..draft };
     Ok(Taken { draft, warnings: Vec::from_iter(warning), problem })
 }
 
-/// The warning and the problem that follow from the comparison. Fails for an outvoted source.
+/// The warning and the problem that follow from the comparison.
 fn remarks(
     Confirmation { source, comparison, .. }: &Confirmation,
     node: &str,
-) -> Result<(Option<String>, Option<String>), Failure> {
-    let evidence = format!(
-        "at revision {}, {}). Run `etcd-manager doctor --endpoints URLS --cluster`",
-        comparison.revision,
-        comparison.lines().join("; ")
-    );
+) -> (Option<String>, Option<String>) {
+    let answers = comparison.lines().join("; ");
+    let evidence = format!("at revision {}, {answers}). {DOCTOR}", comparison.revision);
     let outvoted = comparison.verdict.majority().map(|it| it.outvoted.join(", "));
     let warning = match source {
         Source::Confirmed(_) => outvoted
@@ -262,16 +227,12 @@ fn remarks(
         Source::Unconfirmed => Some(format!(
             "the backup is unconfirmed: no second member confirmed the data of {node} ({evidence}"
         )),
-        Source::Disputed => {
+        Source::Disputed | Source::Outvoted => {
             let problem = format!(
                 "the backup of {node} is stored as unconfirmed, and nothing was pruned: the members' data differs, and no hash has a majority of the voters ({evidence}, after starting any voter that is down"
             );
-            return Ok((None, Some(problem)));
-        }
-        Source::Outvoted => {
-            let text = format!("the hash of {node} is not the majority's ({evidence}");
-            return Err(Failure::failed(text));
+            return (None, Some(problem));
         }
     };
-    Ok((warning, None))
+    (warning, None)
 }

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, HashPoll, Scope, Voter};
+use client::{Client, ClientOptions, HashPoll, Voter};
 use control::{ControlState, NodeRecord};
 use host::ConnectError;
 use plan::{Fact, NodeObservation, Observation, Process, Role};
 use spec::Launch;
-use verdict::Comparison;
 
 use crate::cluster::AgentContext;
 
@@ -47,10 +46,6 @@ impl<'a> Voters<'a> {
     pub(crate) fn poll(&self, cluster: &AgentContext) -> HashPoll {
         let voters = self.nodes.iter().map(|node| (node.name.clone(), voter(cluster, node)));
         HashPoll { count: self.count, voters: voters.collect() }
-    }
-
-    pub(crate) async fn compare(&self, cluster: &AgentContext, scope: Scope<'_>) -> Comparison {
-        self.poll(cluster).compare(scope).await
     }
 }
 

@@ -26,7 +26,9 @@ use crate::{
     },
     storage::{
         resume::{compress_chunk, image_content, resuming},
-        transfer::{Chunks, TransferError, digest, read_chunks, read_encoded, write_chunks},
+        transfer::{
+            Chunks, STALL_MAX, TransferError, digest, read_chunks, read_encoded, write_chunks,
+        },
     },
 };
 
@@ -181,7 +183,7 @@ async fn download(
         .take_while(|_| ready(!cancellation.is_cancelled()))
         .boxed();
     let expected = Some((desired.sha256.clone(), desired.bytes));
-    write_chunks(host.settings.disk.clone(), to.to_owned(), incoming, expected)
+    write_chunks(host.settings.disk.clone(), to.to_owned(), incoming, expected, STALL_MAX)
         .boxed()
         .await
         .map_err(failed)
