@@ -19,7 +19,6 @@ mod workspace;
 use std::{io, path::PathBuf, time::Duration};
 
 use serde::Serialize;
-use spec::Loaded;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{
@@ -39,8 +38,9 @@ use crate::{
     endpoints::{EndpointOptions, Endpoints},
     environment::Environment,
     outcome::{FAILED, Failure, HELD, Outcome, REFUSED},
+    provision::pending_rebuild,
     reporter::{Output, Reporter},
-    restore::{destination::Destination, v2_keys::check_version},
+    restore::{destination::Destination, upload, v2_keys::check_version},
 };
 
 const INTERRUPTED: &str = "interrupted. Run the same command to resume. If the restore into the new cluster had started, it continues";
@@ -134,22 +134,29 @@ impl Job<'_> {
         let default = || file.with_file_name(format!("{}.migration", loaded.spec.name));
         let directory = arguments.work_dir.clone().unwrap_or_else(default);
         let workspace = Workspace::new(environment.disk.clone(), std::path::absolute(directory)?);
-        let MigrateRequest { agent_options, dry_run, timeout, output, .. } = arguments;
-        let destination = Destination::new(file, agent_options, *dry_run, *timeout, *output);
+        let MigrateRequest { ref agent_options, dry_run: is_dry_run, timeout, output, .. } =
+            *arguments;
+        let destination = Destination {
+            loaded: &loaded,
+            agent_options,
+            is_dry_run,
+            timeout,
+            output,
+            environment,
+        };
         let state = workspace.state()?;
-        if let Some(state) = state.as_ref().filter(|_| !dry_run)
+        if let Some(state) = state.as_ref().filter(|_| !is_dry_run)
             && let Some(opening) = &state.opening
-            && let Some(mut agent) = destination.agent(&loaded.spec, environment).await?
-            && target::await_restore(&mut agent, &opening.path, *timeout, *output, self.reporter)
-                .await?
+            && let Some(mut agent) = destination.agent().await?
+            && target::await_restore(&mut agent, &opening.path, destination, self.reporter).await?
         {
             let _lock = workspace.lock()?;
-            drop(Destination::clear(&mut agent, None).await);
+            drop(upload::clear(&mut agent, None).await);
             let source = SourceCluster::connect(endpoints, Some(state.source), self.reporter).await;
             return Box::pin(self.finish(source, opening, &workspace)).await;
         }
         let expected = state.map(|state| state.source);
-        Box::pin(self.prepare(endpoints, expected, loaded, destination, workspace)).await
+        Box::pin(self.prepare(endpoints, expected, destination, workspace)).await
     }
 
     /// Checks both clusters and forms the new one, before anything is copied.
@@ -157,11 +164,11 @@ impl Job<'_> {
         &mut self,
         endpoints: Endpoints,
         expected: Option<base::ClusterId>,
-        loaded: Loaded,
-        destination: Destination,
+        destination: Destination<'_>,
         workspace: Workspace,
     ) -> Result<String, MigrateError> {
-        let (arguments, environment) = (self.arguments, self.environment);
+        let (arguments, environment, loaded) =
+            (self.arguments, self.environment, destination.loaded);
         target::refuse_shared_urls(&loaded.spec, &endpoints.urls())?;
         let mut source = SourceCluster::connect(endpoints, expected, self.reporter).await?;
         let survey = Box::pin(Survey::of(&mut source, &arguments.v2, environment)).await?;
@@ -171,14 +178,15 @@ impl Job<'_> {
         Box::pin(survey.check_user(&loaded.spec, &mut source, self.reporter)).await?;
         workspace.check(survey.db_bytes)?;
         self.reporter.clear();
-        if !destination.enrol(&loaded.spec, environment, self.reporter).await? {
+        pending_rebuild::check_none(&loaded.spec, &*environment.disk)?;
+        if !Box::pin(destination.enrol(self.reporter)).await? {
             return Ok("dry run: the source can be read. The new cluster is checked once its hosts are enrolled, before you are asked to stop writers".to_owned());
         }
-        let is_new = destination.is_new(&loaded, environment).await?;
+        let is_new = destination.is_new_and_formable().await?;
         if is_new && survey.v2_content.is_some() {
-            destination.check_v2_keys(&loaded, environment).await?;
+            destination.check_v2_keys().await?;
         }
-        let agent = destination.agent(&loaded.spec, environment).await?;
+        let agent = destination.agent().await?;
         let Some(agent) = agent.filter(|_| !(is_new && arguments.dry_run)) else {
             return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());
         };
@@ -188,14 +196,13 @@ impl Job<'_> {
             self.audited =
                 Some(Audited::start(agent, "migrate", details, environment, self.reporter).await);
         }
-        let mut target =
-            Target::new(destination, agent, source.cluster(), environment.manager.clone());
+        let mut target = Target::new(destination, agent, source.cluster());
         if !is_new {
             target.check_empty().await?;
         }
         let _lock = if arguments.dry_run { None } else { Some(workspace.lock()?) };
         if is_new {
-            target.form(loaded, environment, self.reporter).await?;
+            target.form(self.reporter).await?;
         }
         for warning in Box::pin(target.check(survey.data_bytes, &survey)).await? {
             self.reporter.aside(&warning);
@@ -214,7 +221,7 @@ impl Job<'_> {
     async fn transfer(
         &mut self,
         session: &mut Session,
-        target: &mut Target,
+        target: &mut Target<'_>,
         survey: &Survey,
     ) -> Result<Opening, MigrateError> {
         let MigrateRequest { writers_stopped, settle, .. } = *self.arguments;

@@ -1,12 +1,11 @@
 //! Replaces the cluster's state with a backup or snapshot, whether the cluster is
 //! running or has lost all its data.
 
-mod admission;
+pub(crate) mod admission;
 mod announce;
 mod copy;
 pub(crate) mod destination;
 mod epoch;
-mod form;
 mod leases;
 mod on_host;
 mod perform;
@@ -14,7 +13,7 @@ pub(crate) mod prefix;
 mod presence;
 mod rebuild;
 mod source;
-mod upload;
+pub(crate) mod upload;
 pub(crate) mod v2_keys;
 mod warnings;
 
@@ -22,11 +21,8 @@ use std::{io::ErrorKind, path::PathBuf, time::Duration};
 
 use backup::V2Facts;
 use spec::ClusterSpec;
-use tokio::signal::unix::Signal;
 use tonic::transport::Channel;
-use wire::agentpb::{
-    HelloRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
-};
+use wire::agentpb::{HelloRequest, agent_client::AgentClient};
 
 pub use self::{
     admission::last_recovery,
@@ -35,6 +31,7 @@ pub use self::{
 use self::{
     admission::{may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
+    destination::Destination,
     epoch::{check_epoch, check_time},
     on_host::Snapshot,
     source::{Readable, RestoreSource, rehearse},
@@ -51,7 +48,7 @@ use crate::{
     },
     connect,
     environment::Environment,
-    outcome::{Failure, HELD, Outcome, USAGE},
+    outcome::{Failure, Outcome, USAGE},
     provision::{pending_rebuild::PendingRebuild, ssh::SshOptions},
     reporter::{Output, Reporter},
 };
@@ -127,36 +124,37 @@ async fn restore_cluster(
 ) -> Result<Outcome, Failure> {
     let BackupSource { spec_file, agent_options, .. } = &arguments.source;
     let loaded = Box::pin(connect::current_spec(spec_file, agent_options)).await?.loaded;
-    let spec = loaded.spec.clone();
-    if let Some(pending) = PendingRebuild::find(&spec, &*environment.disk)? {
-        let rebuild = rebuild::Rebuild { pending, arguments, spec: &spec, environment };
-        return Box::pin(rebuild.run(loaded, reporter)).await;
+    let RestoreRequest { dry_run: is_dry_run, timeout, output, .. } = *arguments;
+    let (loaded, spec) = (&loaded, &loaded.spec);
+    let destination =
+        Destination { loaded, agent_options, is_dry_run, timeout, output, environment };
+    if let Some(pending) = PendingRebuild::find(spec, &*environment.disk)? {
+        let rebuild = rebuild::Rebuild { pending, arguments, spec, environment };
+        return Box::pin(rebuild.run(destination, reporter)).await;
     }
-    check_not_rebuild(arguments, &spec, environment)?;
+    check_not_rebuild(arguments, spec, environment)?;
     let has_ssh = arguments.ssh.ssh.is_some();
-    if has_ssh && !Box::pin(copy::has_cluster(&spec, agent_options)).await? {
-        return Box::pin(copy::onto_new_hosts(&loaded, arguments, environment, reporter)).await;
+    if has_ssh && !Box::pin(copy::has_cluster(spec, agent_options)).await? {
+        return Box::pin(copy::onto_new_hosts(destination, arguments, reporter)).await;
     }
-    let is_enrolled = Box::pin(form::enrol(&spec, arguments, environment, reporter)).await?;
-    let is_new = !is_enrolled
-        || form::is_new_and_formable(&loaded, agent_options, arguments, environment).await?;
+    let is_enrolled = Box::pin(destination.enrol(reporter)).await?;
+    let is_new = !is_enrolled || destination.is_new_and_formable().await?;
     let backups = list_backups(arguments, is_new, environment, reporter).await?;
-    let job = Job { arguments, spec: &spec, backups: &backups, is_new, environment };
+    let job = Job { arguments, spec, destination, backups: &backups, is_new, environment };
     let source = job.select()?;
     // The command that made a copy also refreshes it, but that of a finished rebuild must not run again.
-    if has_ssh && !is_new && source.original(&spec).is_none() {
+    if has_ssh && !is_new && source.original(spec).is_none() {
         return Err(rebuild::Refusal::NotPending.into());
     }
     job.check_isolation(&source, reporter)?;
     if is_new && is_enrolled && job.v2(&source).is_some() {
-        form::check_v2_keys(&loaded, agent_options, environment).await?;
+        destination.check_v2_keys().await?;
     }
-    let found = form::find_agent(&spec, agent_options, arguments.dry_run, environment);
-    let Some(mut agent) = (if is_enrolled { found.await? } else { None }) else {
+    let Some(mut agent) = (if is_enrolled { destination.agent().await? } else { None }) else {
         return job.announce_without_agent(source, reporter).map(|_| Outcome::Done);
     };
     if let Some(id) = admission::running_restore(&mut agent).await?.filter(|_| !arguments.dry_run) {
-        return Box::pin(admission::follow(&mut agent, id, &source, arguments, reporter)).await;
+        return Box::pin(admission::follow(&mut agent, id, &source, destination, reporter)).await;
     }
     let host = agent.hello(HelloRequest {}).await?.into_inner().host;
     let is_remote = !host.is_empty() && !host::is_local(&host);
@@ -183,7 +181,7 @@ async fn restore_cluster(
     reporter.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore it")?;
     let file = file.map_or_else(|| job.write(&source, reporter).map(Snapshot::Local), Ok)?;
     let (upload_to, nothing) = (is_remote.then_some(host), std::future::ready(Ok(())));
-    Box::pin(job.perform(&mut agent, loaded, (&source, file), upload_to, nothing, reporter)).await
+    Box::pin(job.perform(&mut agent, (&source, file), upload_to, nothing, reporter)).await
 }
 
 /// Refuses the options of a rebuild when none is known to be pending.
@@ -206,21 +204,11 @@ fn check_not_rebuild(
     }
 }
 
-/// The snapshot on the agent's host.
-struct Staged {
-    host: String,
-    path: String,
-    bytes: u64,
-    /// Identifies this run of the command.
-    id: u64,
-    recipe: String,
-    is_temporary: bool,
-}
-
 /// A restore up to its confirmation.
 struct Job<'a> {
     arguments: &'a RestoreRequest,
     spec: &'a ClusterSpec,
+    destination: Destination<'a>,
     backups: &'a ClusterBackups,
     is_new: bool,
     environment: &'a Environment,
@@ -276,7 +264,7 @@ impl<'a> Job<'a> {
         is_remote: bool,
         reporter: &mut dyn Reporter,
     ) -> Result<(RestoreSource<'a>, Option<Snapshot>), Failure> {
-        let Self { arguments, spec, backups, is_new, environment } = *self;
+        let Self { arguments, spec, backups, is_new, environment, .. } = *self;
         let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
         let is_latest = arguments.selector.is_latest() && arguments.source.from.is_none();
         // The size of a backed-up state is known only once it has been read.
@@ -427,60 +415,4 @@ async fn list_backups(
     } else {
         discover::list_cluster_backups(&arguments.source, environment, reporter).await
     }
-}
-
-/// Asks the agents to restore the snapshot, and follows their progress. `interrupts` must have
-/// listened since the caller's last step, because a new listener misses earlier signals.
-async fn run_restore(
-    agent: &mut AgentClient<Channel>,
-    snapshot: &Staged,
-    arguments: &RestoreRequest,
-    mut interrupts: Signal,
-    reporter: &mut dyn Reporter,
-) -> Result<Outcome, Failure> {
-    let request = RecoverRequest {
-        timeout_ms: base::millis(arguments.timeout),
-        restores: true,
-        no_backup: arguments.no_backup,
-        snapshot: snapshot.path.clone(),
-        snapshot_host: snapshot.host.clone(),
-        snapshot_bytes: snapshot.bytes,
-        snapshot_recipe: snapshot.recipe.clone(),
-        snapshot_is_temporary: snapshot.is_temporary,
-        restore_id: snapshot.id,
-        trust_records: arguments.trust_records,
-        skip_space_check: arguments.skip_space_check,
-        ..RecoverRequest::default()
-    };
-    let interrupted = "interrupted. This cancels the restore, unless it was already stopping the nodes. In that case it continues, and `etcd-manager report` shows it";
-    // The agent may search for a leader before it responds.
-    let response = tokio::select! {
-        biased;
-        _ = interrupts.recv() => return Err(Failure::new(HELD, interrupted)),
-        response = agent.recover(request) => response,
-    };
-    let done = match response {
-        Ok(lines) => {
-            let following =
-                reporter.follow_with_message(interrupted, lines.into_inner(), arguments.output);
-            tokio::select! {
-                biased;
-                done = following => done,
-                _ = interrupts.recv() => Err(Failure::new(HELD, interrupted)),
-                never = Box::pin(presence::report(agent, snapshot.id)) => match never {},
-            }
-        }
-        Err(status) => Err(status.into()),
-    };
-    // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
-    if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
-        && let Ok(status) = connect::status(agent).await
-        && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
-    {
-        reporter.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
-    }
-    if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
-        warnings::account_drift(agent, reporter).await;
-    }
-    done
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use wire::agentpb::RecoverRequest;
+
 use super::{
     activity::Activity,
     error::MigrateError,
@@ -12,14 +14,14 @@ use super::{
     v2_keys::{self, V2Options},
     workspace::Opening,
 };
-use crate::{environment::Environment, reporter::Reporter, restore::destination::Uploaded};
+use crate::{environment::Environment, reporter::Reporter};
 
 /// How often expiring leases may restart the cut-over.
 const ROUNDS_MAX: u32 = 10;
 
 pub(super) enum Attempt {
     /// The uploaded snapshot equals the source at this moment.
-    Ready(Opening, Uploaded),
+    Ready(Opening, Box<RecoverRequest>),
     /// The change, and what the operator must do about it.
     Changed(String),
 }
@@ -27,7 +29,7 @@ pub(super) enum Attempt {
 /// The source must be the same before and after the work, and for at least `settle`.
 pub(super) async fn prepare(
     session: &mut Session,
-    target: &mut Target,
+    target: &mut Target<'_>,
     settle: Duration,
     v2: &V2Options,
     had_v2_keys: bool,
@@ -60,7 +62,7 @@ pub(super) async fn prepare(
                 return Ok(Attempt::Changed(text));
             }
             Activity::None | Activity::Expiry if is_copied => {
-                let path = snapshot.path().to_owned();
+                let path = snapshot.snapshot.clone();
                 let opening =
                     Opening { path, keys: copy.keys, source: after, v2: v2.digest(&v2_before) };
                 return Ok(Attempt::Ready(opening, snapshot));

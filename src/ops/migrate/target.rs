@@ -1,15 +1,13 @@
 //! The new cluster: checks that it is empty and able to receive the copy, and opens it.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::Path;
 
 use base::{ClusterId, versions::Release};
 use client::{Client, ClientOptions};
 use host::ConnectError;
-use spec::{ClusterSpec, Launch, Loaded};
+use spec::{ClusterSpec, Launch};
 use tls::CertificateFiles;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
@@ -18,11 +16,8 @@ use crate::{
     connect,
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
-    reporter::{Output, Reporter},
-    restore::{
-        destination::{Destination, Uploaded},
-        last_recovery,
-    },
+    reporter::Reporter,
+    restore::{admission::may_begin, destination::Destination, last_recovery, upload},
 };
 
 /// The revision of a key space, and of an auth store, that was never written.
@@ -30,33 +25,25 @@ const UNWRITTEN: u8 = 1;
 const IS_SOURCE: &str = "Write a spec with other hosts or ports. To manage the source in place, use `etcd-manager adopt`";
 const UNFINISHED: &str = "the restore into the new cluster has not finished. Keep the writers stopped, and run the same command to resume";
 
-pub(super) struct Target {
-    destination: Destination,
+pub(super) struct Target<'a> {
+    destination: Destination<'a>,
     agent: AgentClient<Channel>,
     source: ClusterId,
-    /// The path of this program.
-    manager: PathBuf,
     /// The number of the snapshot that the agent may have.
     upload: Option<u64>,
 }
 
-impl Target {
+impl<'a> Target<'a> {
     pub(super) const fn new(
-        destination: Destination,
+        destination: Destination<'a>,
         agent: AgentClient<Channel>,
         source: ClusterId,
-        manager: PathBuf,
     ) -> Self {
-        Self { destination, agent, source, manager, upload: None }
+        Self { destination, agent, source, upload: None }
     }
 
-    pub(super) async fn form(
-        &mut self,
-        loaded: Loaded,
-        environment: &Environment,
-        reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
-        let formed = self.destination.form(&mut self.agent, loaded, environment, reporter).await?;
+    pub(super) async fn form(&mut self, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+        let formed = Box::pin(self.destination.form(&mut self.agent, reporter)).await?;
         require(formed, "cannot form the new cluster. Fix the cause, then run the same command")
     }
 
@@ -68,7 +55,7 @@ impl Target {
     ) -> Result<Vec<String>, Failure> {
         let source_version = &survey.version;
         let status = self.check_empty().await?;
-        let found = Destination::check(&mut self.agent, bytes, survey.v2_content.is_some()).await?;
+        let found = may_begin(&mut self.agent, bytes, survey.v2_content.is_some(), None).await?;
         if found.auth_enabled == Some(true) || found.auth_revision > Some(UNWRITTEN.into()) {
             return Err(holds_data(&status.cluster, "users or roles"));
         }
@@ -133,7 +120,8 @@ impl Target {
         let (Some(lineage), Some(applied)) = (lineage, applied) else { return Ok(0) };
         let loaded = spec::parse(applied.source.as_ref(), &applied.text);
         let spec = loaded.map_err(|it| it.to_string())?.spec;
-        let launch = |node| spec::launch(&spec, node, &lineage, &self.manager);
+        let launch =
+            |node| spec::launch(&spec, node, &lineage, &self.destination.environment.manager);
         let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
         let client = match host::cluster_client(&launches, ClientOptions::default()) {
             // A workstation lacks the hosts' files.
@@ -149,7 +137,7 @@ impl Target {
 
     /// A client with the certificate that this command presents to the agents.
     fn operator_client(&self, spec: &ClusterSpec) -> Option<Client> {
-        let credentials = connect::credentials(spec, self.destination.agent_option()).ok()?;
+        let credentials = connect::credentials(spec, self.destination.agent_options).ok()?;
         let identity = CertificateFiles { certificate: credentials.cert?, key: credentials.key? };
         let tls = client::tls(&credentials.cacert?, Some(identity)).ok()?;
         let urls = spec.nodes.iter().flat_map(|node| &node.advertise_client_urls);
@@ -158,31 +146,46 @@ impl Target {
     }
 
     pub(super) async fn check_upload(&mut self, bytes: u64) -> Result<(), Failure> {
-        Destination::check_upload(&mut self.agent, bytes).await
+        upload::check(&mut self.agent, bytes).await
     }
 
+    /// Sends a snapshot, even to this machine: the agent may be unable to read the operator's files.
+    /// Returns the request that restores it, without a backup of the empty cluster.
     pub(super) async fn upload(
         &mut self,
         file: &Path,
         bytes: u64,
         environment: &Environment,
-    ) -> Result<Uploaded, Failure> {
+    ) -> Result<Box<RecoverRequest>, Failure> {
         // The same number replaces the file of an earlier round.
         let number = *self.upload.get_or_insert_with(|| base::unix_ms(environment.clock.wall()));
-        Destination::upload(&mut self.agent, file, bytes, number, environment).await
+        let (agent, disk) = (&mut self.agent, &*environment.disk);
+        let has_v2_keys = backup::read_v2_keys(disk, file)?.is_some();
+        Ok(Box::new(RecoverRequest {
+            snapshot_host: may_begin(agent, bytes, has_v2_keys, None).await?.host,
+            snapshot: upload::upload(agent, disk, file, number, |_| ()).await?,
+            snapshot_bytes: bytes,
+            snapshot_is_temporary: true,
+            restore_id: number,
+            no_backup: true,
+            ..RecoverRequest::default()
+        }))
     }
 
     /// Removes the uploaded snapshot if possible. Otherwise the next upload removes it.
     pub(super) async fn clear(&mut self) {
-        drop(Destination::clear(&mut self.agent, self.upload.take()).await);
+        drop(upload::clear(&mut self.agent, self.upload.take()).await);
     }
 
     pub(super) async fn open(
         &mut self,
-        snapshot: &Uploaded,
+        request: &RecoverRequest,
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
-        require(self.destination.restore(&mut self.agent, snapshot, reporter).await?, UNFINISHED)?;
+        let interrupts = signal(SignalKind::interrupt())?;
+        let restored =
+            self.destination.restore(&mut self.agent, request.clone(), interrupts, reporter);
+        require(Box::pin(restored).await?, UNFINISHED)?;
         self.clear().await;
         Ok(())
     }
@@ -192,8 +195,7 @@ impl Target {
 pub(super) async fn await_restore(
     agent: &mut AgentClient<Channel>,
     path: &str,
-    timeout: Duration,
-    output: Output,
+    destination: Destination<'_>,
     reporter: &mut dyn Reporter,
 ) -> Result<bool, Failure> {
     let last = last_recovery(agent).await?;
@@ -203,10 +205,7 @@ pub(super) async fn await_restore(
         return Ok(false);
     };
     if last.ended_ms.is_none() {
-        let timeout_ms = base::millis(timeout);
-        let request = RecoverRequest { follow: last.id, timeout_ms, ..RecoverRequest::default() };
-        let lines = agent.recover(request).await?.into_inner();
-        let followed = reporter.follow_with_message("interrupted", lines, output);
+        let followed = destination.follow(agent, last.id, reporter);
         return require(Box::pin(followed).await?, UNFINISHED).map(|()| true);
     }
     let lineage = connect::lineage(agent).await?;

@@ -4,18 +4,18 @@ use control::recovery::{Phase, Recovery};
 use disk::Disk;
 use spec::ClusterSpec;
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{
-    EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
-};
+use wire::agentpb::{EvidenceRequest, EvidenceResponse, ReportRequest, agent_client::AgentClient};
 
-use super::{RestoreRequest, form, source::RestoreSource};
+use super::{
+    RestoreRequest,
+    destination::{Destination, check_agents},
+    source::RestoreSource,
+};
 use crate::{
     outcome::{Failure, NO_QUORUM, Outcome, REFUSED},
     reporter::Reporter,
 };
 
-pub(super) const CONTINUES: &str =
-    "interrupted; the restore continues. Run the same command to follow it";
 const IN_PROGRESS: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
 
 /// Checks that a new cluster can be formed for the restore.
@@ -23,12 +23,12 @@ pub(super) async fn may_form(
     agent: &mut AgentClient<Channel>,
     spec: &ClusterSpec,
 ) -> Result<(), Failure> {
-    form::check_agents(agent, spec).await?;
+    check_agents(agent, spec).await?;
     if is_needed(agent).await { Err(Failure::new(REFUSED, IN_PROGRESS)) } else { Ok(()) }
 }
 
 /// Asks the agent whether a restore can start.
-pub(super) async fn may_begin(
+pub(crate) async fn may_begin(
     agent: &mut AgentClient<Channel>,
     bytes: u64,
     has_v2_keys: bool,
@@ -76,14 +76,11 @@ pub(super) async fn follow(
     agent: &mut AgentClient<Channel>,
     id: u64,
     source: &RestoreSource<'_>,
-    arguments: &RestoreRequest,
+    destination: Destination<'_>,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
     reporter.error(&format!("restore {id} is already in progress; following it"));
-    let timeout_ms = base::millis(arguments.timeout);
-    let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
-    let lines = agent.recover(request).await?.into_inner();
-    let outcome = reporter.follow_with_message(CONTINUES, lines, arguments.output).await?;
+    let outcome = destination.follow(agent, id, reporter).await?;
     let desired = match source {
         RestoreSource::Backup(point) => Some(point.state.revision),
         RestoreSource::File { facts, .. } => Some(facts.revision),

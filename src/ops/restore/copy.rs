@@ -9,13 +9,12 @@ use bucket::Selection;
 use spec::{BackupSpec, ClusterSpec, Loaded, StoreUrl};
 
 use super::{
-    Job, RestoreRequest, form, list_backups, on_host::Snapshot, source::RestoreSource, warnings,
+    Job, RestoreRequest, destination::Destination, list_backups, source::RestoreSource, warnings,
 };
 use crate::{
     ca_archive,
     certificates::{self, Contact},
     connect::{self, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     provision::{
         ssh::{self, Setup},
@@ -37,14 +36,13 @@ pub(super) async fn has_cluster(
 
 /// Sets up the hosts over SSH and restores into them. No host changes until the backup has been read.
 pub(super) async fn onto_new_hosts(
-    loaded: &Loaded,
+    destination: Destination<'_>,
     arguments: &RestoreRequest,
-    environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
-    let (spec, agent_options) = (&loaded.spec, &arguments.source.agent_options);
+    let Destination { loaded: Loaded { spec, .. }, agent_options, environment, .. } = destination;
     let backups = Box::pin(list_backups(arguments, true, environment, reporter)).await?;
-    let job = Job { arguments, spec, backups: &backups, is_new: true, environment };
+    let job = Job { arguments, spec, destination, backups: &backups, is_new: true, environment };
     let source = job.select()?;
     job.check_isolation(&source, reporter)?;
     let (source, file) = job.announce_without_agent(source, reporter)?;
@@ -58,20 +56,9 @@ pub(super) async fn onto_new_hosts(
     reporter.confirm_name(&spec.name, arguments.confirm.as_ref(), "create it")?;
     let file = file.map_or_else(|| job.write(&source, reporter), Ok)?;
     let prepared = Box::pin(ssh::prepare(setup, environment, reporter)).await?;
-    if !form::is_new_and_formable(loaded, agent_options, arguments, environment).await? {
-        return Err(Failure::new(REFUSED, EXISTS));
-    }
-    let (mut agent, host) = Box::pin(job.new_agent(loaded, &source)).await?;
-    let nothing = std::future::ready(Ok(()));
-    let restored = job.perform(
-        &mut agent,
-        loaded.clone(),
-        (&source, Snapshot::Local(file)),
-        Some(host),
-        nothing,
-        reporter,
-    );
-    let outcome = Box::pin(restored).await?;
+    let (exists, nothing) = (Failure::new(REFUSED, EXISTS), |_| std::future::ready(Ok(())));
+    let restored = job.onto_enrolled((&source, file), exists, nothing, reporter);
+    let (outcome, mut agent) = Box::pin(restored).await?;
     if outcome.code() == OK {
         connect::refresh_context(&mut agent).await;
         Box::pin(certificates::register(

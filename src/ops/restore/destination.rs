@@ -1,195 +1,279 @@
-//! The steps of a restore, for a command that produces the snapshot itself and decides when the cluster opens.
+//! The cluster that receives a snapshot, from `restore` or from `migrate`. A new one is created empty
+//! and closed to clients, and then restored like any other.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
+use std::time::Duration;
+
+use host::{remote_hosts, serde_name};
+use spec::{
+    Binary, ClusterSpec, Loaded,
+    accounts::Login,
+    edit::{Edit, edit_accounts},
+};
+use tokio::signal::unix::Signal;
+use tonic::{Code, Status, transport::Channel};
+use wire::agentpb::{
+    ApplyRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
 };
 
-use spec::{ClusterSpec, Loaded};
-use tokio::signal::unix::{SignalKind, signal};
-use tonic::transport::Channel;
-use wire::agentpb::{EvidenceResponse, agent_client::AgentClient};
-
-use super::{RestoreRequest, Staged, form, may_begin, run_restore, upload};
+use super::{presence, warnings};
 use crate::{
-    catalog::{discover::BackupSource, restore_point::RestorePointSelector},
-    connect::options::AgentOptions,
+    catalog::discover::is_workstation,
+    connect::{self, offline, options::AgentOptions},
     environment::Environment,
-    outcome::{Failure, Outcome},
-    provision::{pending_rebuild, ssh::SshOptions},
+    outcome::{Failure, HELD, Outcome, REFUSED},
+    planning::{self, view::NoteKind},
+    provision::enrol,
     reporter::{Output, Reporter},
 };
 
-/// The cluster that receives a snapshot. Its present data is not backed up.
-pub(crate) struct Destination(RestoreRequest);
+/// The first control entry version whose agents restore stock etcd.
+const STOCK_VERSION: u32 = 14;
+const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
 
-/// A snapshot that has been sent to an agent.
-pub(crate) struct Uploaded(Box<Staged>);
-
-impl Uploaded {
-    /// The path on the agent's host, which also appears in the recovery's report.
-    pub(crate) fn path(&self) -> &str {
-        &self.0.path
-    }
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    pub(crate) loaded: &'a Loaded,
+    pub(crate) agent_options: &'a AgentOptions,
+    pub(crate) is_dry_run: bool,
+    /// How long to follow each operation.
+    pub(crate) timeout: Duration,
+    pub(crate) output: Output,
+    pub(crate) environment: &'a Environment,
 }
 
-impl Destination {
-    pub(crate) fn new(
-        file: PathBuf,
-        agent_options: &AgentOptions,
-        dry_run: bool,
-        timeout: Duration,
-        output: Output,
-    ) -> Self {
-        let mut source = BackupSource::of_spec(file, agent_options.tls.clone());
-        source.agent_options = agent_options.clone();
-        Self(RestoreRequest {
-            selector: RestorePointSelector::default(),
-            from_snapshot: None,
-            prefix: None,
-            overwrite: false,
-            skip_hash_check: false,
-            discard_v2_keys: false,
-            v2_only: false,
-            unknown_lease_ttl: None,
-            no_backup: true,
-            trust_records: false,
-            skip_space_check: false,
-            again: false,
-            allow_weaker_auth: false,
-            dry_run,
-            confirm: None,
-            confirm_lost: false,
-            ssh: SshOptions::default(),
-            timeout,
-            output,
-            source,
-        })
+impl Destination<'_> {
+    /// Enrols the hosts that have joined, as the first `apply` would. A dry run only names them, and
+    /// returns false if it therefore has no agent to ask.
+    pub(crate) async fn enrol(&self, reporter: &mut dyn Reporter) -> Result<bool, Failure> {
+        let Self { loaded: Loaded { spec, .. }, agent_options, environment, .. } = *self;
+        if self.is_dry_run {
+            let waiting = Box::pin(enrol::waiting(spec, agent_options, environment)).await?;
+            if waiting.is_empty() {
+                return Ok(true);
+            }
+            reporter.error(&format!(
+                "dry run: cannot check hosts that wait for enrolment ({}). The command enrols them when it runs without --dry-run",
+                waiting.join(", ")
+            ));
+            return Ok(self.running_agent().await.is_ok());
+        }
+        match Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await {
+            // An existing cluster may not need that host. Its agents decide whether it can be restored.
+            Err(failure) if self.is_new().await.unwrap_or(true) => Err(failure),
+            _ => Ok(true),
+        }
     }
 
-    pub(crate) const fn agent_option(&self) -> &AgentOptions {
-        &self.0.source.agent_options
+    /// Whether no cluster has served clients yet, according to an agent or else this machine's records.
+    async fn is_new(&self) -> Result<bool, Failure> {
+        let (awaits_restore, bootstrap) = if let Ok(mut agent) = self.running_agent().await {
+            let status = connect::status(&mut agent).await?;
+            (status.awaits_restore, status.bootstrap)
+        } else {
+            let state = offline::state(&self.environment.disk, &self.loaded.spec.agent.state_dir)?;
+            (state.awaits_restore, state.lineage.map(|record| serde_name(&record.phase)))
+        };
+        match bootstrap.as_deref().filter(|_| !awaits_restore) {
+            Some("formed") => Ok(false),
+            Some("started") => Err(Failure::new(REFUSED, HALF_FORMED)),
+            _ => Ok(true),
+        }
     }
 
-    /// Enrols the hosts that have joined. Returns false if a dry run therefore has no agent to ask.
-    pub(crate) async fn enrol(
-        &self,
-        spec: &ClusterSpec,
-        environment: &Environment,
-        reporter: &mut dyn Reporter,
-    ) -> Result<bool, Failure> {
-        pending_rebuild::check_none(spec, &*environment.disk)?;
-        Box::pin(form::enrol(spec, &self.0, environment, reporter)).await
+    /// Whether the cluster is new. Refuses a new one that cannot be formed, for example because the
+    /// data directories hold an unmanaged one.
+    pub(crate) async fn is_new_and_formable(&self) -> Result<bool, Failure> {
+        let Self { loaded, agent_options, environment, .. } = *self;
+        if !self.is_new().await? {
+            return Ok(false);
+        }
+        let lineage = match connect::find_agent(&loaded.spec, agent_options).await {
+            Some(mut agent) => connect::lineage(&mut agent).await?,
+            None => {
+                offline::state(&environment.disk, &loaded.spec.agent.state_dir)?.lineage().cloned()
+            }
+        };
+        // An earlier restore has started to form it; that one is resumed.
+        if lineage.is_some() {
+            return Ok(true);
+        }
+        let loaded = &without_password_users(loaded)?;
+        let shown = Box::pin(planning::plan_of(loaded, agent_options, environment)).await?;
+        let plan = shown.view();
+        // A real run waits for unreachable hosts. A dry run must not report success in that case.
+        if shown.refused
+            || plan.has(NoteKind::Blocked)
+            || self.is_dry_run && plan.has(NoteKind::Wait)
+        {
+            let plan = shown.text.trim_end();
+            let text = format!("nothing was restored: cannot create a new cluster.\n{plan}");
+            return Err(Failure::new(REFUSED, text));
+        }
+        Ok(true)
     }
 
-    /// Whether no cluster has served clients yet. Refuses a new cluster that cannot be formed.
-    pub(crate) async fn is_new(
-        &self,
-        loaded: &Loaded,
-        environment: &Environment,
-    ) -> Result<bool, Failure> {
-        Box::pin(form::is_new_and_formable(
-            loaded,
-            &self.0.source.agent_options,
-            &self.0,
-            environment,
-        ))
-        .await
+    /// Refuses to form a cluster whose binaries cannot hold API v2 keys.
+    pub(crate) async fn check_v2_keys(&self) -> Result<(), Failure> {
+        let plan = Box::pin(planning::plan_of(self.loaded, self.agent_options, self.environment));
+        let refuse = |why| Err(Failure::new(REFUSED, format!("nothing was changed: {why}")));
+        plan.await?.refusal_of_v2_keys.map_or(Ok(()), refuse)
     }
 
-    /// Refuses a new cluster that cannot hold API v2 keys.
-    pub(crate) async fn check_v2_keys(
-        &self,
-        loaded: &Loaded,
-        environment: &Environment,
-    ) -> Result<(), Failure> {
-        form::check_v2_keys(loaded, &self.0.source.agent_options, environment).await
+    /// The agent that is named, or on a workstation any agent; otherwise that of this machine.
+    async fn running_agent(&self) -> Result<AgentClient<Channel>, Failure> {
+        let spec = &self.loaded.spec;
+        if self.is_remote() {
+            return Box::pin(connect::require_agent(spec, self.agent_options)).await;
+        }
+        Box::pin(connect::running_agent_here(spec, self.agent_options)).await.map_err(
+            |mut failure| {
+                if !remote_hosts(spec).is_empty() {
+                    failure.text += ", or pass --agent";
+                }
+                failure
+            },
+        )
     }
 
-    /// Connects to an agent. A dry run starts none, and may return `None`.
-    pub(crate) async fn agent(
-        &self,
-        spec: &ClusterSpec,
-        environment: &Environment,
-    ) -> Result<Option<AgentClient<Channel>>, Failure> {
-        Box::pin(form::find_agent(spec, &self.0.source.agent_options, self.0.dry_run, environment))
-            .await
+    fn is_remote(&self) -> bool {
+        self.agent_options.agent.is_some() || is_workstation(&self.loaded.spec)
     }
 
-    /// Creates the cluster, closed to clients.
+    /// Connects to the agent that will restore. A dry run starts none, and returns `None` if there is
+    /// no agent and no cluster yet.
+    pub(crate) async fn agent(&self) -> Result<Option<AgentClient<Channel>>, Failure> {
+        let Self { loaded: Loaded { spec, .. }, agent_options, environment, .. } = *self;
+        let is_alone = remote_hosts(spec).is_empty();
+        if !self.is_dry_run && !self.is_remote() && is_alone {
+            return Box::pin(connect::agent_here(spec, agent_options, environment)).await.map(Some);
+        }
+        let none = match self.running_agent().await {
+            Err(none) if is_alone && agent_options.agent.is_none() => none,
+            agent => return agent.map(Some),
+        };
+        let lineage = connect::lineage_on_record(spec, agent_options.tls.clone(), environment);
+        Box::pin(lineage).await?.map_or(Ok(None), |_| Err(none))
+    }
+
+    /// Asks the agents to create the empty cluster, and follows their progress.
     pub(crate) async fn form(
         &self,
         agent: &mut AgentClient<Channel>,
-        loaded: Loaded,
-        environment: &Environment,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
-        form::check_agents(agent, &loaded.spec).await?;
-        Box::pin(form::form(
-            agent,
-            &self.0.source.agent_options,
-            loaded,
-            &self.0,
-            environment,
-            reporter,
-        ))
-        .await
+        check_agents(agent, &self.loaded.spec).await?;
+        let request = ApplyRequest {
+            source: self.loaded.spec.source.to_string_lossy().into_owned(),
+            text: self.loaded.text.clone(),
+            timeout_ms: base::millis(self.timeout),
+            now: true,
+            ..ApplyRequest::default()
+        };
+        let refused = |status: Status| match status.code() {
+            Code::Unimplemented => Failure::new(
+                REFUSED,
+                "nothing was changed: the agent is too old to restore into a new cluster; upgrade it first",
+            ),
+            _ => status.into(),
+        };
+        let lines = agent.prepare_restore(request).await.map_err(refused)?.into_inner();
+        let formed = reporter.follow_with_message("interrupted", lines, self.output).await;
+        // This also fails if the agents have finished an earlier restore in the meantime.
+        if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
+            && self.is_new().await.unwrap_or(false)
+        {
+            reporter.error("the backup has not been restored yet; run the same command to resume");
+        }
+        formed
     }
 
-    /// Asks the agents whether they can restore a snapshot of this size.
-    pub(crate) async fn check(
+    /// Follows a restore that an earlier command has started.
+    pub(crate) async fn follow(
+        &self,
         agent: &mut AgentClient<Channel>,
-        bytes: u64,
-        has_v2_keys: bool,
-    ) -> Result<EvidenceResponse, Failure> {
-        may_begin(agent, bytes, has_v2_keys, None).await
+        id: u64,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Outcome, Failure> {
+        let interrupted = "interrupted; the restore continues. Run the same command to follow it";
+        let timeout_ms = base::millis(self.timeout);
+        let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
+        let lines = agent.recover(request).await?.into_inner();
+        reporter.follow_with_message(interrupted, lines, self.output).await
     }
 
-    /// Checks that the agent accepts an upload of this size.
-    pub(crate) async fn check_upload(
-        agent: &mut AgentClient<Channel>,
-        bytes: u64,
-    ) -> Result<(), Failure> {
-        upload::check(agent, bytes).await
-    }
-
-    /// Sends a snapshot to the agent, even on this machine: the agent may be unable to read the operator's files.
-    pub(crate) async fn upload(
-        agent: &mut AgentClient<Channel>,
-        file: &Path,
-        bytes: u64,
-        number: u64,
-        environment: &Environment,
-    ) -> Result<Uploaded, Failure> {
-        let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
-        let host = may_begin(agent, bytes, has_v2_keys, None).await?.host;
-        let path = upload::upload(agent, &*environment.disk, file, number, |_| ()).await?;
-        Ok(Uploaded(Box::new(Staged {
-            host,
-            path,
-            bytes,
-            id: number,
-            recipe: String::new(),
-            is_temporary: true,
-        })))
-    }
-
-    /// Removes the upload with this number, and abandoned ones. The agent refuses while a restore may need it.
-    pub(crate) async fn clear(
-        agent: &mut AgentClient<Channel>,
-        own: Option<u64>,
-    ) -> Result<(), Failure> {
-        upload::clear(agent, own).await
-    }
-
-    /// Restores the snapshot, which opens the cluster to clients.
+    /// Asks the agents to restore the snapshot that `request` names, and follows their progress.
+    /// `interrupts` must have listened since the caller's last step, because a new listener misses
+    /// earlier signals.
     pub(crate) async fn restore(
         &self,
         agent: &mut AgentClient<Channel>,
-        snapshot: &Uploaded,
+        request: RecoverRequest,
+        mut interrupts: Signal,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
-        let interrupts = signal(SignalKind::interrupt())?;
-        Box::pin(run_restore(agent, &snapshot.0, &self.0, interrupts, reporter)).await
+        let (id, timeout_ms) = (request.restore_id, base::millis(self.timeout));
+        let request = RecoverRequest { restores: true, timeout_ms, ..request };
+        let interrupted = "interrupted. This cancels the restore, unless it was already stopping the nodes. In that case it continues, and `etcd-manager report` shows it";
+        // The agent may search for a leader before it responds.
+        let response = tokio::select! {
+            biased;
+            _ = interrupts.recv() => return Err(Failure::new(HELD, interrupted)),
+            response = agent.recover(request) => response,
+        };
+        let done = match response {
+            Ok(lines) => {
+                let following =
+                    reporter.follow_with_message(interrupted, lines.into_inner(), self.output);
+                tokio::select! {
+                    biased;
+                    done = following => done,
+                    _ = interrupts.recv() => Err(Failure::new(HELD, interrupted)),
+                    never = Box::pin(presence::report(agent, id)) => match never {},
+                }
+            }
+            Err(status) => Err(status.into()),
+        };
+        // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
+        if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
+            && let Ok(status) = connect::status(agent).await
+            && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
+        {
+            reporter.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
+        }
+        if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
+            warnings::account_drift(agent, reporter).await;
+        }
+        done
     }
+}
+
+/// Removes the users whose passwords exist only in the restored data. They would block the plan for
+/// an empty cluster.
+fn without_password_users(loaded: &Loaded) -> Result<Loaded, Failure> {
+    let users = loaded.spec.accounts.users.iter().filter(|(_, user)| user.login == Login::Password);
+    let edits =
+        Vec::from_iter(users.map(|(name, _)| ("user", Edit::Remove { name: name.clone() })));
+    edit_accounts(loaded, &edits).map_err(|error| Failure::failed(error.to_string()))
+}
+
+/// Refuses to create a cluster of stock etcd on an agent that would open it to clients while it is
+/// still empty.
+pub(super) async fn check_agents(
+    agent: &mut AgentClient<Channel>,
+    spec: &ClusterSpec,
+) -> Result<(), Failure> {
+    if spec.nodes.iter().all(|node| node.binary == Binary::InTree) {
+        return Ok(());
+    }
+    let status = connect::status(agent).await?;
+    let old = status.hosts.iter().filter(|host| (1..STOCK_VERSION).contains(&host.entry_version));
+    let old: Vec<&str> = old.map(|host| host.host.as_str()).collect();
+    if old.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "nothing was changed: the agent on {} is too old to restore stock etcd; upgrade it first",
+        old.join(", ")
+    );
+    Err(Failure::new(REFUSED, text))
 }

@@ -1,23 +1,21 @@
 //! The steps of a restore after its confirmation.
 
 use control::recovery::{Phase, Recovery};
-use spec::Loaded;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Duration, sleep, timeout},
 };
 use tonic::transport::Channel;
 use wire::agentpb::{
-    EvidenceResponse, HelloRequest, agent_client::AgentClient, progress::Outcome as Verdict,
+    EvidenceResponse, HelloRequest, RecoverRequest, agent_client::AgentClient,
+    progress::Outcome as Verdict,
 };
 
 use super::{
-    Job, Staged,
+    Job,
     admission::{is_needed, last_recovery, may_begin, may_form},
-    form,
     on_host::Snapshot,
-    run_restore,
-    source::RestoreSource,
+    source::{Readable, RestoreSource},
     upload,
 };
 use crate::{
@@ -35,22 +33,28 @@ const COMMIT_GRACE: Duration = Duration::from_secs(3);
 const CLEAN_UP_MAX: Duration = Duration::from_secs(10);
 
 impl Job<'_> {
-    /// Checks that newly enrolled hosts can restore `source`. Returns an agent, and its host for the
-    /// upload: a packaged agent may be unable to read the operator's files, even on this machine.
-    pub(super) async fn new_agent(
+    /// Restores onto hosts that have just been set up. Fails with `occupied` if they have a cluster.
+    pub(super) async fn onto_enrolled<F: Future<Output = Result<(), Failure>>>(
         &self,
-        loaded: &Loaded,
-        source: &RestoreSource<'_>,
-    ) -> Result<(AgentClient<Channel>, String), Failure> {
-        let agent_options = &self.arguments.source.agent_options;
-        if self.v2(source).is_some() {
-            form::check_v2_keys(loaded, agent_options, self.environment).await?;
+        (source, file): (&RestoreSource<'_>, Readable),
+        occupied: Failure,
+        while_closed: impl FnOnce(AgentClient<Channel>) -> F,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(Outcome, AgentClient<Channel>), Failure> {
+        if !self.destination.is_new_and_formable().await? {
+            return Err(occupied);
         }
-        let mut agent = connect::require_agent(self.spec, agent_options).await?;
+        if self.v2(source).is_some() {
+            self.destination.check_v2_keys().await?;
+        }
+        let mut agent = connect::require_agent(self.spec, self.destination.agent_options).await?;
         may_form(&mut agent, self.spec).await?;
         upload::clear(&mut agent, None).await?;
-        let host = agent.hello(HelloRequest {}).await?.into_inner().host;
-        Ok((agent, host))
+        // A packaged agent may be unable to read the operator's files, even on this machine.
+        let host = Some(agent.hello(HelloRequest {}).await?.into_inner().host);
+        let (snapshot, closed) = ((source, Snapshot::Local(file)), while_closed(agent.clone()));
+        let outcome = Box::pin(self.perform(&mut agent, snapshot, host, closed, reporter)).await?;
+        Ok((outcome, agent))
     }
 
     /// Forms the cluster if it is new, and restores the snapshot. `upload_to` is the agent's host,
@@ -58,20 +62,17 @@ impl Job<'_> {
     pub(super) async fn perform(
         &self,
         agent: &mut AgentClient<Channel>,
-        loaded: Loaded,
         (source, file): (&RestoreSource<'_>, Snapshot),
         upload_to: Option<String>,
         while_closed: impl Future<Output = Result<(), Failure>>,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
-        let Self { arguments, is_new, environment, .. } = *self;
-        let agent_options = &arguments.source.agent_options;
+        let Self { arguments, is_new, destination, environment, .. } = *self;
         // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
         // steps too.
         let mut interrupts = signal(SignalKind::interrupt())?;
         if is_new {
-            let formed =
-                form::form(agent, agent_options, loaded, arguments, environment, reporter).await?;
+            let formed = destination.form(agent, reporter).await?;
             if formed != Outcome::Verdict(Verdict::Converged) {
                 return Ok(formed);
             }
@@ -95,7 +96,18 @@ impl Job<'_> {
                     (file.file.display().to_string(), file.bytes(environment)?, file.is_temporary())
                 }
             };
-            Ok(Staged { host, path, bytes, id, recipe: self.recipe(source), is_temporary })
+            Ok(RecoverRequest {
+                snapshot: path,
+                snapshot_host: host,
+                snapshot_bytes: bytes,
+                snapshot_recipe: self.recipe(source),
+                snapshot_is_temporary: is_temporary,
+                restore_id: id,
+                no_backup: arguments.no_backup,
+                trust_records: arguments.trust_records,
+                skip_space_check: arguments.skip_space_check,
+                ..RecoverRequest::default()
+            })
         };
         let staged = tokio::select! {
             biased;
@@ -111,9 +123,9 @@ impl Job<'_> {
         let audited =
             Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter)
                 .await;
-        let done = run_restore(agent, &staged, arguments, interrupts, reporter).await;
+        let done = destination.restore(agent, staged.clone(), interrupts, reporter).await;
         audited.end(exit_status(&done), "", reporter).await;
-        clean_up(agent, &done, file, &staged.path, upload_to.is_some(), reporter).await;
+        clean_up(agent, &done, file, &staged.snapshot, upload_to.is_some(), reporter).await;
         done
     }
 

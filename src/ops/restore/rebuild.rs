@@ -10,13 +10,13 @@ use pki::{
     store::{AUTHORITY, Store},
 };
 use spec::{
-    ClusterSpec, Loaded,
+    ClusterSpec,
     tls::{BUNDLE_FILE, bare},
 };
 use tonic::transport::Channel;
-use wire::agentpb::{CertificatesRequest, RecoverRequest, agent_client::AgentClient};
+use wire::agentpb::{CertificatesRequest, agent_client::AgentClient};
 
-use super::{Job, RestoreRequest, admission, form, on_host::Snapshot, upload, warnings};
+use super::{Job, RestoreRequest, admission, destination::Destination, upload, warnings};
 use crate::{
     backup_setup::open_store,
     ca_archive,
@@ -99,12 +99,12 @@ pub(super) struct Rebuild<'a> {
 impl Rebuild<'_> {
     pub(super) async fn run(
         mut self,
-        loaded: Loaded,
+        destination: Destination<'_>,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
         let Self { arguments, spec, environment, .. } = self;
         let agent_options = &arguments.source.agent_options;
-        if let Some(outcome) = Box::pin(self.resume(reporter)).await? {
+        if let Some(outcome) = Box::pin(self.resume(destination, reporter)).await? {
             return Ok(outcome);
         }
         let (stored, kit, unreadable) = self.open()?;
@@ -112,7 +112,8 @@ impl Rebuild<'_> {
             reporter.warning(&text);
         }
         self.check_lost(&kit).await?;
-        let job = Job { arguments, spec, backups: &stored.backups, is_new: true, environment };
+        let backups = &stored.backups;
+        let job = Job { arguments, spec, destination, backups, is_new: true, environment };
         let (source, file) = job.announce_without_agent(job.select()?, reporter)?;
         warnings::require_auth(&source, spec, arguments)?;
         self.check_store_credentials()?;
@@ -129,22 +130,12 @@ impl Rebuild<'_> {
         // Enrolment reads the revocations from the record.
         self.pending.save(&*environment.disk)?;
         let prepared = Box::pin(ssh::prepare(setup, environment, reporter)).await?;
-        Box::pin(form::enrol(spec, arguments, environment, reporter)).await?;
+        Box::pin(destination.enrol(reporter)).await?;
         Box::pin(self.check_again(&stored)).await?;
-        if !form::is_new_and_formable(&loaded, agent_options, arguments, environment).await? {
-            return Err(Refusal::Occupied.into());
-        }
-        let (mut agent, host) = Box::pin(job.new_agent(&loaded, &source)).await?;
-        let trust = Box::pin(self.restore_trust(agent.clone()));
-        let restored = job.perform(
-            &mut agent,
-            loaded,
-            (&source, Snapshot::Local(file)),
-            Some(host),
-            trust,
-            reporter,
-        );
-        let outcome = Box::pin(restored).await?;
+        let trust = |agent| Box::pin(self.restore_trust(agent));
+        let restored =
+            job.onto_enrolled((&source, file), Refusal::Occupied.into(), trust, reporter);
+        let (outcome, mut agent) = Box::pin(restored).await?;
         if outcome.code() == OK {
             Box::pin(self.finish(&mut agent, reporter)).await?;
             prepared.conclude(spec, true, arguments.output, reporter);
@@ -153,7 +144,11 @@ impl Rebuild<'_> {
     }
 
     /// Concludes a restore that an interrupted command has left to the agents, if there is one.
-    async fn resume(&self, reporter: &mut dyn Reporter) -> Result<Option<Outcome>, Failure> {
+    async fn resume(
+        &self,
+        destination: Destination<'_>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Option<Outcome>, Failure> {
         let Self { arguments, spec, environment, .. } = *self;
         if self.pending.new_issuers(&*environment.disk)?.is_empty() {
             return Ok(None);
@@ -176,14 +171,11 @@ impl Rebuild<'_> {
         if arguments.dry_run {
             return Ok(Some(Outcome::Done));
         }
-        let timeout_ms = base::millis(arguments.timeout);
-        let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
-        let mut outcome = Outcome::Done;
-        if is_running {
-            let lines = agent.recover(request).await?.into_inner();
-            outcome =
-                reporter.follow_with_message(admission::CONTINUES, lines, arguments.output).await?;
-        }
+        let outcome = if is_running {
+            destination.follow(&mut agent, id, reporter).await?
+        } else {
+            Outcome::Done
+        };
         if outcome.code() == OK {
             if let Err(failure) = upload::clear(&mut agent, None).await {
                 reporter.warning(&format!("cannot remove the uploaded snapshot: {}", failure.text));

@@ -19,7 +19,7 @@ const STALL_MAX: Duration = Duration::from_secs(90);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns the path of the copy. The recovery verifies its checksum.
-pub(super) async fn upload(
+pub(crate) async fn upload(
     agent: &AgentClient<Channel>,
     disk: &dyn Disk,
     file: &Path,
@@ -72,7 +72,7 @@ async fn send(
 
 /// Removes this command's snapshot, given by its number, and abandoned ones. That also shows that the
 /// agent accepts uploads.
-pub(super) async fn clear(
+pub(crate) async fn clear(
     agent: &mut AgentClient<Channel>,
     own: Option<u64>,
 ) -> Result<(), Failure> {
@@ -81,7 +81,7 @@ pub(super) async fn clear(
 }
 
 /// Checks that the agent accepts an upload of this size.
-pub(super) async fn check(agent: &mut AgentClient<Channel>, bytes: u64) -> Result<(), Failure> {
+pub(crate) async fn check(agent: &mut AgentClient<Channel>, bytes: u64) -> Result<(), Failure> {
     let empty = StageSnapshotRequest { total_bytes: bytes, ..StageSnapshotRequest::default() };
     agent.stage_snapshot(empty).await.map_err(refused)?;
     // Older agents have created an empty file.
