@@ -126,11 +126,7 @@ impl ListedLocation {
         let mut seen: Vec<(String, BTreeSet<FileId>)> = Vec::new();
         sources.retain(|Self { inventory, .. }| {
             let Some(id) = &inventory.directory_id else { return true };
-            let backups = inventory.backups.iter().filter_map(Backup::whole);
-            let deltas = inventory.deltas.iter().filter(|(_, bytes)| *bytes > 0);
-            let deltas = deltas.map(|(id, _)| FileId::Delta(*id));
-            let files: BTreeSet<_> =
-                backups.map(|it| FileId::Backup(it.id)).chain(deltas).collect();
+            let files = inventory.usable_files();
             let is_repeated = seen.iter().any(|(other, all)| other == id && files.is_subset(all));
             seen.push((id.clone(), files));
             !is_repeated

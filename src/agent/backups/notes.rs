@@ -10,25 +10,26 @@ use plan::{Observation, Process};
 use spec::ClusterSpec;
 
 /// Returns one warning line for each earlier cluster with this name that has backups, to show
-/// before an empty cluster is created. Blocks. Destinations that cannot be listed are skipped; the
-/// probes of `[backup]` report them.
+/// before an empty cluster is created, and one for each destination that cannot be listed. Blocks.
 #[must_use]
 pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Bucket]) -> String {
-    let directories = spec.backup.iter().flat_map(|desired| &desired.to);
-    let found = directories.flat_map(|to| {
-        let found = stores_in(disk, to, Some(&spec.name)).unwrap_or_default();
-        found.into_iter().map(move |it| it.map_err(|error| (to.display(), error)))
+    let directories = spec.backup.iter().flat_map(|desired| &desired.to).map(|to| {
+        // A directory that cannot be opened at all is created or reported by the check of `[backup]`.
+        (to.display().to_string(), stores_in(disk, to, Some(&spec.name)).unwrap_or_default())
     });
-    let (directories, unreadable): (Vec<_>, Vec<_>) = found.partition(Result::is_ok);
-    let unreadable = unreadable.into_iter().filter_map(Result::err).map(|(to, error)| {
-        format!("warning: cannot list {to}: {error}. It may have backups of an earlier cluster, and `apply` creates an EMPTY one\n")
+    let buckets = buckets.iter().map(|bucket| {
+        let found = stores_at(disk, bucket).map(|it| it.0.into_iter().map(Ok).collect());
+        (bucket.url().to_string(), found.unwrap_or_else(|error| vec![Err(error)]))
     });
-    let directories = directories.into_iter().flatten();
-    let objects = buckets.iter().flat_map(|bucket| stores_at(disk, bucket).unwrap_or_default().0);
-    let stores = directories.chain(objects).filter(|store| store.is_named(&spec.name));
-    let mut clusters: BTreeMap<String, Vec<ListedLocation>> = BTreeMap::new();
-    for source in stores.filter_map(|store| ListedLocation::list(store).ok()) {
-        clusters.entry(source.store.directory_name().to_owned()).or_default().push(source);
+    let (mut clusters, mut unreadable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for (to, mut stores) in directories.chain(buckets) {
+        stores.retain(|store| !store.as_ref().is_ok_and(|it| !it.is_named(&spec.name)));
+        for listed in stores.into_iter().map(|store| ListedLocation::list(store?)) {
+            match listed {
+                Ok(it) => clusters.entry(it.store.directory_name().to_owned()).or_default().push(it),
+                Err(error) => unreadable.push(format!("warning: cannot list {to}: {error}. It may have backups of an earlier cluster, and `apply` creates an EMPTY one\n")),
+            }
+        }
     }
     let lines = clusters.into_iter().filter_map(|(name, sources)| {
         let location = sources.first()?.store.dir().display().to_string();

@@ -12,8 +12,8 @@ use crate::id::BackupId;
 pub struct Survey {
     /// The readable backups, the latest state first.
     pub backups: Vec<Backup>,
-    /// Whether the store refused to return the manifest of any other backup.
-    pub has_unreadable: bool,
+    /// Whether the store refused to return the manifest of a later backup than all of those.
+    pub lacks_latest: bool,
     /// One sentence for each kind of object that was skipped.
     pub warnings: Vec<String>,
 }
@@ -55,8 +55,8 @@ impl Store {
             0 => format!("skipped backup {id}, which cannot be read: {error}"),
             more => format!("skipped backup {id} and {more} older, which cannot be read: {error}"),
         });
-        let has_unreadable = skipped.is_some();
+        let lacks_latest = unreadable.first().map(|it| it.0) > backups.first().map(|it| it.id);
         let warnings = skipped.into_iter().chain(foreign).collect();
-        Ok((Survey { backups, has_unreadable, warnings }, names))
+        Ok((Survey { backups, lacks_latest, warnings }, names))
     }
 }

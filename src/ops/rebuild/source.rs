@@ -336,7 +336,7 @@ fn stores(
 fn list(store: Store, warnings: &mut Vec<String>) -> io::Result<ListedLocation> {
     let (listed, survey) = ListedLocation::survey(store)?;
     listed.require_access()?;
-    if survey.has_unreadable && survey.backups.is_empty() {
+    if survey.lacks_latest && survey.backups.is_empty() {
         return Err(io::Error::other(survey.warnings.join("; ")));
     }
     warnings.extend(survey.warnings);

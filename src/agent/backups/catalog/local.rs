@@ -104,23 +104,20 @@ pub(super) async fn list(
         }
         listed
     });
-    let mut fresh = Vec::new();
-    for (desired, url) in scope.stores().into_iter().filter(|_| stores == StoreListing::Fresh) {
-        let listed = list_store(cluster, desired, url, &scope.cluster);
-        fresh.push(async move { listed.await.map_err(|why| format!("cannot list {url}: {why}")) });
-    }
+    let urls = scope.stores().into_iter().filter(|_| stores == StoreListing::Fresh);
+    let name = &scope.cluster;
+    let fresh = urls.map(|(desired, url)| async move {
+        list_store(cluster, desired, url, name).await.unwrap_or_else(|why| Listed {
+            problems: vec![format!("cannot list {url}: {why}")],
+            ..Listed::default()
+        })
+    });
     let (directories, fresh) = tokio::join!(join_all(directories), join_all(fresh));
     let (mut sources, mut problems) = (Vec::new(), Vec::new());
     let has_unreadable = directories.iter().any(|it| it.has_unreadable);
-    for listed in directories {
+    for listed in directories.into_iter().chain(fresh) {
         sources.extend(listed.sources);
         problems.extend(listed.problems);
-    }
-    for listed in fresh {
-        match listed {
-            Ok(found) => sources.extend(found),
-            Err(problem) => problems.push(problem),
-        }
     }
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     for ListedLocation { store, inventory } in &mut sources {
@@ -185,12 +182,22 @@ async fn list_store(
     desired: &BackupSpec,
     url: &StoreUrl,
     name: &str,
-) -> Result<Vec<ListedLocation>, BackupError> {
+) -> Result<Listed, BackupError> {
     let (bucket, _) = remote::open(cluster, desired, url).await?;
     let (disk, name) = (cluster.host.settings.disk.clone(), name.to_owned());
+    let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     remote::blocking(move || {
-        let named = stores_at(&disk, &bucket)?.0.into_iter().filter(|it| it.is_named(&name));
-        Ok(named.map(ListedLocation::list).collect::<io::Result<_>>()?)
+        let mut listed = Listed::default();
+        for store in stores_at(&disk, &bucket)?.0.into_iter().filter(|it| it.is_named(&name)) {
+            let is_own = uuid.as_ref().is_none_or(|uuid| store.is_of(&name, uuid));
+            let (source, survey) = ListedLocation::survey(store)?;
+            if is_own && survey.lacks_latest {
+                let location = source.store.dir().display();
+                listed.problems.push(format!("{location}: {}", survey.warnings.join("; ")));
+            }
+            listed.sources.push(source);
+        }
+        Ok(listed)
     })
     .await
 }

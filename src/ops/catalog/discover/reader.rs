@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
                 ListedLocation::survey(store.with_keyring(self.keyring.clone()))?;
             listed.require_access()?;
             warnings.extend(survey.warnings);
-            has_unreadable |= survey.has_unreadable;
+            has_unreadable |= survey.lacks_latest;
             Ok(listed)
         });
         let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
