@@ -317,6 +317,11 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
     }
     point.note.iter().for_each(|note| ui.error(note));
     let (id, revision) = (point.manifest.id, point.state.revision);
+    if !point.is_verified && point.manifest.unmanaged.is_none() {
+        ui.warning(&format!(
+            "backup {id} is NOT verified. `etcd-manager backup list` shows those that are"
+        ));
+    }
     report_unknown_ttls(&*environment.disk, &export.out, ui);
     if let Some(content) = point.manifest.facts.v2 {
         ui.warning(&format!("the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
