@@ -56,6 +56,8 @@ pub(super) struct Losses {
     suspected: Vec<(Instant, Report)>,
     reported: Vec<Report>,
     searched: Option<Instant>,
+    /// The time of the previous round. Files were pruned by it, even if the clock was set back since.
+    previous_ms: u64,
 }
 
 impl Losses {
@@ -84,7 +86,7 @@ impl Losses {
         let for_space = dirs.cluster.backups.space.lock().take_deleted(source);
         // Another host may prune a shared directory by its own clock.
         let (noticed_ms, listed) = (dirs.cluster.now_ms(), source.clone());
-        let now_s = noticed_ms / 1000 + CLOCKS_DIFFER.as_secs();
+        let now_s = noticed_ms.max(self.previous_ms) / 1000 + CLOCKS_DIFFER.as_secs();
         let loss = remote::blocking(move || {
             let earlier = earlier.without(|file| for_space.contains(&file));
             Ok(listed.lost_since(&earlier, &[old_rules, rules], now_s))
@@ -103,6 +105,7 @@ impl Losses {
         for listing in &stores {
             self.observe(dirs, listing).await;
         }
+        self.previous_ms = cluster.now_ms();
         // A location that fails keeps its listing, unless another agent takes it over.
         self.known.retain(|dir, _| {
             let is_in = |to: &PathBuf| dir.parent() == Some(to.as_path());
