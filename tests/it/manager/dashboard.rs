@@ -146,6 +146,8 @@ fn soak_the_page_works_by_keyboard_and_leads_around_a_gap() -> Result<()> {
     quiet_moment();
     managed.write_spec(&format!("{BACKUP}deltas = false\n"))?;
     managed.ended(&["apply"], 0)?;
+    // The recorder stores what it has received until it notices the change.
+    quiet_moment();
     put(&managed, "not recorded")?;
     let moment = quiet_moment();
     put(&managed, "after the gap")?;
