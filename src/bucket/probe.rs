@@ -63,8 +63,10 @@ pub enum ProbeError {
 pub enum Access {
     Accepted,
     Rejected,
-    /// The test proves nothing, for this reason.
+    /// The store denies this machine, so no test from here proves anything.
     Unknown(String),
+    /// The store gave no answer about the credentials. Another attempt may succeed.
+    Failed(String),
 }
 
 impl Bucket {
@@ -79,7 +81,7 @@ impl Bucket {
             Some(_) => Access::Unknown(format!(
                 "{error}. The new credentials do not work from this machine either, so the store may admit only the hosts"
             )),
-            None => Access::Unknown(error.to_string()),
+            None => Access::Failed(error.to_string()),
         }
     }
 

@@ -62,6 +62,7 @@ fn a_denial_proves_that_a_key_is_disabled_only_if_its_successor_works() {
     let (denied, working) = (|code| bucket(code, false, 1), || bucket("", true, 1));
     assert_eq!(working().access(None), Access::Accepted);
     assert_eq!(denied("InvalidAccessKeyId").access(None), Access::Rejected);
+    assert!(matches!(denied("SlowDown").access(Some(&working())), Access::Failed(_)));
     for code in ["AccessDenied", "SignatureDoesNotMatch"] {
         assert_eq!(denied(code).access(Some(&working())), Access::Rejected);
         assert!(matches!(denied(code).access(Some(&denied(code))), Access::Unknown(_)));

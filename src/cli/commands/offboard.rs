@@ -49,6 +49,8 @@ enum Done {
     Key,
     /// Every client has its new credentials
     Clients,
+    /// The old store credentials, which this machine cannot test, are disabled
+    Store,
     /// The drill has passed on another machine
     Drill,
 }
@@ -59,6 +61,7 @@ impl Done {
             Self::Access => Stage::AwaitAccess,
             Self::Key => Stage::AwaitKey,
             Self::Clients => Stage::AwaitClients,
+            Self::Store => Stage::BackUp,
             Self::Drill => Stage::Drill,
         }
     }
@@ -83,7 +86,9 @@ pub(crate) async fn run(
     let is_new = saved.is_none();
     let mut record = saved.unwrap_or_else(|| Offboarding::new(arguments.name.clone()));
     if let Some(done) = arguments.done {
-        record.stage = record.stage.confirm(done.stage())?;
+        let next = record.stage.confirm(done.stage())?;
+        // The test of the store is only a part of its stage.
+        record.stage = if done == Done::Store { record.stage } else { next };
     }
     if is_new {
         Box::pin(people::check_known(&job)).await?;

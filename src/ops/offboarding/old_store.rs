@@ -30,7 +30,10 @@ impl std::fmt::Debug for OldStore<'_> {
 pub enum Access {
     Rejected,
     Accepted(StoreUrl),
+    /// No test from this machine proves anything.
     Unknown(String),
+    /// Another attempt may succeed.
+    Failed(String),
 }
 
 impl<'a> OldStore<'a> {
@@ -80,6 +83,8 @@ impl<'a> OldStore<'a> {
             match open_store(url, &copy, self.disk).map(|old| old.access(new.flatten().as_ref())) {
                 Ok(bucket::Access::Accepted) => return Some(Access::Accepted(url.clone())),
                 Ok(bucket::Access::Rejected) => {}
+                Ok(bucket::Access::Failed(cause)) => access = Access::Failed(cause),
+                _ if matches!(access, Access::Failed(_)) => {}
                 Ok(bucket::Access::Unknown(cause)) => access = Access::Unknown(cause),
                 Err(error) => access = Access::Unknown(error.to_string()),
             }

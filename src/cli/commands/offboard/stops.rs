@@ -16,7 +16,7 @@ use ops::{
 };
 use spec::{ClusterSpec, NodeSpec, accounts::ROOT};
 
-use super::{job::Job, keys::given_new_key};
+use super::{Done, job::Job, keys::given_new_key};
 use crate::{
     generation::is_managers,
     variables::{VARIABLES_FILE, client_urls},
@@ -196,12 +196,17 @@ pub(super) fn check_leftovers(job: &mut Job<'_>, record: &mut Offboarding) -> Re
     let files = spec.password_files().into_iter();
     let old = files.filter(|(_, file)| record.has_old_password(file, &spec, &pki, disk));
     let mut tasks = Vec::from_iter(old.map(|(user, file)| password_task(&spec, user, file)));
+    let mut heading = "The old CA is dropped, but other old secrets still work:";
     if let Some(store) = OldStore::of(&spec, &pki, disk) {
         match store.access() {
             Some(Access::Accepted(url)) => {
                 tasks.push(format!("Disable the old credentials of {url} at your provider."));
             }
-            Some(Access::Unknown(cause)) => {
+            Some(Access::Failed(cause)) if job.arguments.done != Some(Done::Store) => {
+                heading = "The old CA is dropped, but other old secrets may still work:";
+                tasks.push(format!("Repeat the test of the old store credentials, which failed: {cause}. If this machine cannot reach the store, check at your provider that they are disabled, and add `--done store` to the command below."));
+            }
+            Some(Access::Unknown(cause) | Access::Failed(cause)) => {
                 record.untested = Some(cause);
                 record.save(&pki, disk)?;
                 store.discard_copy()?;
@@ -213,11 +218,7 @@ pub(super) fn check_leftovers(job: &mut Job<'_>, record: &mut Offboarding) -> Re
             None => {}
         }
     }
-    if tasks.is_empty() {
-        Ok(())
-    } else {
-        Err(stop("The old CA is dropped, but other old secrets still work:", &tasks))
-    }
+    if tasks.is_empty() { Ok(()) } else { Err(stop(heading, &tasks)) }
 }
 
 /// The command that continues after a stop or a failure.
