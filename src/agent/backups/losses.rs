@@ -40,8 +40,11 @@ impl Report {
     fn text(&self) -> String {
         let revisions = backup::some_of(&self.revisions);
         let Self { location, cause, .. } = self;
+        // Some of the files may have been put back since.
+        let at = std::time::UNIX_EPOCH + Duration::from_millis(self.noticed_ms);
+        let at = humantime::format_rfc3339_seconds(at);
         format!(
-            "{revisions} can no longer be restored from any reachable host or store: in {location}, {cause}"
+            "{revisions} can no longer be restored from any reachable host or store: in {location}, {cause} (as of {at})"
         )
     }
 }
@@ -129,9 +132,12 @@ impl Losses {
     async fn search(&mut self, dirs: &BackupDirs) {
         let (cluster, started) = (&dirs.cluster, Instant::now());
         self.searched = Some(started);
-        // The uploader's listing lacks a file that an operator has put back.
+        // The uploader's listing lacks a file that an operator has put back, and has one that was
+        // deleted together with this host's.
+        let is_new = !self.suspected.is_empty();
+        *cluster.backups.store_checks.lock() += u64::from(is_new);
         let is_in_store = self.reported.iter().any(|it| StoreUrl::is_meant(&it.location));
-        let stores = if is_in_store { StoreListing::Fresh } else { StoreListing::Cached };
+        let stores = if is_new || is_in_store { StoreListing::Fresh } else { StoreListing::Cached };
         self.found(&Revisions::restorable(&catalog::gather(cluster, stores).await.catalog));
         let due = self.suspected.extract_if(.., |(at, _)| *at + GRACE <= started);
         for (_, report) in Vec::from_iter(due) {
