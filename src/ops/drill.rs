@@ -17,7 +17,7 @@ use verdict::{NotPassed, Observed};
 use crate::{
     ca_archive::CaArchive,
     catalog::{
-        included, loss,
+        included, jobs, loss,
         restore_point::{fault_lines, missing_key},
     },
     environment::Environment,
@@ -350,10 +350,13 @@ pub(crate) fn test_restore(
 
 /// Adds the advice for backups that do not lead to the latest state, unless only their key is missing.
 fn with_new_backup(mut failure: Failure, catalog: &Catalog) -> Failure {
+    let advice = if jobs::are_unmanaged(catalog.sources()) {
+        "Delete the files of a damaged backup, because it still counts towards the job's --keep options. If the cluster is running, run the job (`etcd-manager backup create --endpoints URLS --to DESTINATION`)"
+    } else {
+        "If the cluster is running, run `etcd-manager backup create`"
+    };
     if missing_key(catalog).is_none() {
-        failure.text.push_str(
-            "\nIf the cluster is running, run `etcd-manager backup create` and repeat the drill",
-        );
+        failure.text += &format!("\n{advice} and repeat the drill");
     }
     failure
 }
