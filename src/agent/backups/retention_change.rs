@@ -25,7 +25,10 @@ pub(crate) async fn retention_risks(
     let (mut texts, mut listed, now_s) = (Vec::new(), BTreeSet::new(), cluster.now_ms() / 1000);
     for ListedLocation { store, inventory } in catalog.sources() {
         let location = store.dir().display().to_string();
-        listed.extend(store.dir().parent());
+        // Several agents may have listed an object store.
+        if store.dir().parent().is_some_and(|it| !listed.insert(it)) && !store.is_local() {
+            continue;
+        }
         let Some((old, new)) = rules_for(old, store).zip(rules_for(new, store)) else { continue };
         let rules = [old, new];
         let host = cluster.host.name().filter(|_| store.is_local()).map(|it| format!("{it}:"));

@@ -150,7 +150,7 @@ async fn receive_from_any(
         match receive(dirs, &node, &launch, progress).await {
             Ok(received) => return Ok(received),
             Err(error) => {
-                last = error.context(&node);
+                last = error.context(format!("snapshot from {node}"));
                 progress.note(last.to_string()).await;
             }
         }

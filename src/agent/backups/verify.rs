@@ -108,7 +108,7 @@ pub(super) async fn verify(
         match tried {
             Ok(()) => has_intact |= store.is_local(),
             Err(Fault::OfBackup { reason, differs_from_cluster }) => {
-                damage.push(format!("{}: {reason}", dir.display()));
+                damage.push(format!("{}: {reason}", dirs.location(store)));
                 let failed =
                     if differs_from_cluster { Verified::differs } else { Verified::damaged };
                 let noted = mark_damaged(&dirs, store, id, failed(at_ms, reason)).await;

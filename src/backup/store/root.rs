@@ -60,15 +60,20 @@ impl Store {
     /// Whether the directory exists. It does not before its first use.
     ///
     /// # Errors
-    /// It has disappeared.
+    /// It has disappeared, or can no longer be opened.
     pub fn exists(&self) -> io::Result<bool> {
         let Root { state_dir, was_seen } = &self.root;
-        if self.disk.exists(self.on_disk()?).unwrap_or(false) {
+        let exists = self.disk.exists(self.on_disk()?);
+        if matches!(exists, Ok(true)) {
             was_seen.store(true, Ordering::Relaxed);
             return Ok(true);
         }
         let known = state_dir.as_ref().map(|it| registered(&*self.disk, it)).transpose()?;
         if was_seen.load(Ordering::Relaxed) || known.is_some_and(|it| it.contains(&self.dir)) {
+            exists.map_err(|error| {
+                let text = format!("cannot open backup directory {}: {error}", self.dir.display());
+                io::Error::new(error.kind(), text)
+            })?;
             return Err(io::Error::other(Vanished(self.dir.clone())));
         }
         Ok(false)

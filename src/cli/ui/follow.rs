@@ -190,7 +190,7 @@ fn without_repeated_reason(step: &str, last: &str) -> String {
 
 fn lost(why: &str) -> Failure {
     Failure::failed(format!(
-        "lost the connection to the agent ({why}); the operation may continue, so check `etcd-manager status` before you repeat it"
+        "lost the connection to the agent ({why}); the operation may continue, so check `etcd-manager status` and `etcd-manager events` before you repeat it"
     ))
 }
 
