@@ -223,7 +223,7 @@ async fn soak_elections_learners_and_certificates_are_named_in_every_version() -
     for kind in KINDS {
         let mut cluster = Cluster::prepare(&[kind; 2], &["--peer-client-cert-auth=true"])?;
         let mut shell = Shell::new(&cluster)?;
-        shell.run(0, &CERTIFICATES.replace("-days 365 ", "-days 1 "))?;
+        shell.run(0, &format!("days=1; {CERTIFICATES}"))?;
         shell.run(0, "cp server.crt peer.crt")?;
         let home = shell.home.path().display().to_string();
         for node in &mut cluster.nodes {
