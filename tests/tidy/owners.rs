@@ -13,11 +13,7 @@ const OWNERS: &[(&str, &[&str], &str)] = &[
     ("Comparison::new(", &["src/client/hash_poll.rs"], "`HashPoll`"),
     ("verdict::source(", &[], "`HashPoll::confirm`"),
     ("HashPoll::confirm(", &["src/agent/member_snapshot.rs"], "`member_snapshot::describe`"),
-    (
-        "SnapshotResponse,",
-        &["src/agent/member_snapshot.rs", "src/client/members.rs"],
-        "`Reception`",
-    ),
+    (".remaining_bytes", &["src/agent/member_snapshot.rs"], "`Reception`"),
     ("verdict::confirmed(", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
     (".confirmed_by.", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
     (
