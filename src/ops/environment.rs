@@ -41,6 +41,10 @@ impl Environment {
         url: &StoreUrl,
         file: Option<&Path>,
     ) -> Result<Bucket, ConfigError> {
+        #[cfg(feature = "simulation")]
+        if let Some(objects) = crate::simulation::ask(|it| it.objects()) {
+            return Ok(Bucket::new(url.clone(), objects));
+        }
         let variables = self.variables.with_default_profile();
         Bucket::open(url, &Credentials::load(url, &*self.disk, file, &variables)?)
     }

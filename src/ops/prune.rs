@@ -11,7 +11,7 @@ use wire::agentpb::{
 
 use crate::{
     audit::{self, Audited},
-    catalog::discover::{BackupSource, list_cluster_backups},
+    catalog::discover::{BackupSource, list_cluster_backups, read_through},
     connect::{self, offline},
     environment::Environment,
     outcome::{Failure, NO_AGENT, Outcome, USAGE},
@@ -197,12 +197,7 @@ impl<'a> Pruning<'a> {
         let (answer, mut sources) = (answer.into_inner(), Vec::new());
         answer.problems.iter().for_each(|problem| reporter.warning(problem));
         for listed in &answer.locations {
-            let (runtime, disk) =
-                (tokio::runtime::Handle::current(), self.environment.disk.clone());
-            let source = agent::AgentFiles::source(agent.clone(), runtime, disk, listed, None);
-            sources.push(source.map_err(|error| {
-                Failure::failed(format!("cannot parse the listing of {}: {error}", listed.location))
-            })?);
+            sources.push(read_through(agent, listed, None, self.environment)?);
         }
         sources.retain(|it| it.store.is_of(&self.spec.name, &lineage.uuid.to_string()));
         ListedLocation::merge_shared(&mut sources);

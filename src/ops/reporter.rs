@@ -10,9 +10,12 @@ use std::{
 };
 
 use backup::Meter;
-use futures::future::LocalBoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use serde::Serialize;
-use tokio::task::JoinHandle;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    task::JoinHandle,
+};
 use tonic::Streaming;
 use wire::agentpb::{Progress, progress::Outcome as Verdict};
 
@@ -20,6 +23,9 @@ use crate::outcome::{Failure, Outcome};
 
 /// How often blocking work offers a progress update.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Completes at the first Ctrl-C since its creation.
+pub type Interrupt = BoxFuture<'static, ()>;
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +75,12 @@ pub trait Reporter: Send {
 
     /// Reads a line without blocking the runtime. Yields `None` at the end of the input.
     fn read_line(&mut self) -> JoinHandle<io::Result<Option<String>>>;
+
+    /// Listens for Ctrl-C, which no longer ends the process from now on.
+    fn interrupt(&self) -> io::Result<Interrupt> {
+        let mut signals = signal(SignalKind::interrupt())?;
+        Ok(Box::pin(async move { signals.recv().await.unwrap_or_default() }))
+    }
 
     /// Sets the format of the following steps and notes, and restarts [`Self::elapsed`].
     fn start_progress(&mut self, output: Output);

@@ -38,7 +38,7 @@ impl Salvager for FromBackups {
     fn salvage<'a>(
         &'a self,
         attempt: Attempt,
-        log: &'a SeedLog,
+        log: &'a dyn SeedLog,
     ) -> BoxFuture<'a, Result<ImageFacts, host::BoxError>> {
         Box::pin(async move {
             let made = make_image(&self.0, attempt, log).await;
@@ -70,7 +70,7 @@ enum SalvageError {
 async fn make_image(
     cluster: &Arc<AgentContext>,
     attempt: Attempt,
-    log: &SeedLog,
+    log: &dyn SeedLog,
 ) -> Result<ImageFacts, SalvageError> {
     let recovery = cluster.control.state().recovery.clone().filter(|it| it.attempt == attempt);
     let recovery = recovery.ok_or(SalvageError::Over)?;
@@ -120,7 +120,7 @@ impl Work {
     async fn run(
         self: &Arc<Self>,
         recovery: &Recovery,
-        log: &SeedLog,
+        log: &dyn SeedLog,
         whole: ImageFacts,
     ) -> io::Result<(Salvage, Result<ImageFacts, String>)> {
         let listed = self.sources.estimate(self.seed.committed.revision).revision;

@@ -64,7 +64,7 @@ pub(super) async fn follow(operator: &mut Operator) {
         if matches!(command, AdvisedCommand::Restore { .. })
             && operator.world.lock().storage.is_some()
         {
-            super::backups::restore::run(operator, commands % operator.size).await;
+            super::backups::restore::after_loss(operator, commands % operator.size).await;
             continue;
         }
         let call = request(operator, command);

@@ -1,14 +1,17 @@
-//! Simulates the life of a cluster with backups: the agents' real backup tasks run against a model
-//! of etcd, simulated disks and a simulated bucket.
+//! Simulates the life of a cluster with backups: the agents' real backup tasks and the real `restore`
+//! run against a model of etcd, simulated disks and a simulated bucket.
 //!
-//! `life` injects writes, commands and faults, and `calm` then ends the faults. `audit` compares
-//! the claims of `status` with the files.
+//! `life` injects writes, commands and faults, `calm` then ends the faults, and one of the `trials`
+//! follows. `audit` compares the claims of `status` with the files.
 
 mod audit;
 mod calm;
+mod disasters;
 mod faults;
 pub(super) mod life;
 pub(super) mod restore;
 mod tests;
+mod trials;
 mod truth;
+mod workstation;
 mod writes;

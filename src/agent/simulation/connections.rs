@@ -23,7 +23,7 @@ use super::{
     executor::Spawner,
     node::ProcessState,
     ports::{Connection, Port, Route},
-    world::{SharedWorld, World},
+    world::{SharedWorld, WORKSTATION, World},
 };
 use crate::{
     api::{peer_service::PeerService, service::Service},
@@ -55,14 +55,20 @@ pub(super) fn channel(shared: &SharedWorld, route: Route) -> Channel {
     let spawner = world.spawner.clone();
     let agent = world.agents.get_mut(&route.0).expect("only a running agent connects");
     let tasks = Tasks { spawner, process: agent.crashed.clone(), broken: CancellationToken::new() };
-    let open = || {
-        let shared = shared.clone();
-        let connector = tower::service_fn(move |_| connect(shared.clone(), route));
-        Endpoint::from_static("http://simulated")
-            .executor(tasks)
-            .connect_with_connector_lazy(connector)
-    };
-    agent.channels.entry((route.1, route.2)).or_insert_with(open).clone()
+    agent.channels.entry((route.1, route.2)).or_insert_with(|| open(shared, route, tasks)).clone()
+}
+
+/// A channel of a command on the workstation.
+pub(super) fn from_workstation(shared: &SharedWorld, to: usize) -> Channel {
+    let (spawner, never) = (shared.lock().spawner.clone(), CancellationToken::new());
+    let tasks = Tasks { spawner, process: never.clone(), broken: never };
+    open(shared, (WORKSTATION, to, Port::PatientAgent), tasks)
+}
+
+fn open(shared: &SharedWorld, route: Route, tasks: Tasks) -> Channel {
+    let shared = shared.clone();
+    let connector = tower::service_fn(move |_| connect(shared.clone(), route));
+    Endpoint::from_static("http://simulated").executor(tasks).connect_with_connector_lazy(connector)
 }
 
 async fn connect(shared: SharedWorld, route: Route) -> io::Result<TokioIo<DuplexStream>> {
@@ -106,6 +112,10 @@ async fn connect(shared: SharedWorld, route: Route) -> io::Result<TokioIo<Duplex
 }
 
 async fn answer(router: RequestRouter, request: http::Request<Incoming>) -> http::Response<Body> {
+    // The audit log does not use the simulated disk.
+    if request.uri().path().ends_with("/ReportOperation") {
+        return tonic::Status::unimplemented("no audit log").into_http();
+    }
     let cluster = router.cluster.clone();
     let Ok(response) = if request.uri().path().starts_with("/agentpb.Peers/") {
         let service = PeerService { group: cluster.group.clone().unwrap(), cluster };

@@ -114,6 +114,9 @@ impl Generation {
                 member.client_urls = vec![format!("http://{}:2379", node.host)];
             }
             stored.last = self.last;
+            if self.keys.revision > 1 {
+                node.revision = self.keys.revision;
+            }
             (node.disk.member, node.was_ready) = (Some(stored), true);
             let record = node.record.as_mut().expect("a running node has a record");
             if record.configurations.last() != self.configurations.last() {

@@ -11,7 +11,10 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use futures::{future::BoxFuture, task::AtomicWaker};
+use futures::{
+    future::{BoxFuture, LocalBoxFuture},
+    task::AtomicWaker,
+};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::{Duration, sleep};
@@ -110,19 +113,20 @@ impl Wake for TaskWaker {
 }
 
 /// Runs until `script` ends, and then drops all other tasks.
-pub(super) async fn run(seed: u64, spawner: &Spawner, script: BoxFuture<'static, ()>) {
-    spawner.spawn(&CancellationToken::new(), script);
+pub(super) async fn run(seed: u64, spawner: &Spawner, script: LocalBoxFuture<'static, ()>) {
+    let mut script = Some((CancellationToken::new(), script));
     let mut rng = StdRng::seed_from_u64(!seed);
     let ready = Arc::new(ReadyTasks::default());
     let (mut tasks, mut ids) = (BTreeMap::new(), SCRIPT..);
     let poll_all = poll_fn(|context| {
         for _ in 0..POLLS_MAX {
-            for (task, id) in spawner.take_all().into_iter().zip(&mut ids) {
+            let spawned = spawner.take_all().into_iter();
+            let spawned =
+                spawned.map(|it| -> (_, LocalBoxFuture<'_, ()>) { (it.owner, it.future) });
+            for (task, id) in script.take().into_iter().chain(spawned).zip(&mut ids) {
                 ready.ids.lock().insert(id);
-                tasks.insert(
-                    id,
-                    (task, Waker::from(Arc::new(TaskWaker { id, ready: ready.clone() }))),
-                );
+                let waker = Waker::from(Arc::new(TaskWaker { id, ready: ready.clone() }));
+                tasks.insert(id, (task, waker));
             }
             if !tasks.contains_key(&SCRIPT) {
                 return Poll::Ready(());
@@ -131,15 +135,15 @@ pub(super) async fn run(seed: u64, spawner: &Spawner, script: BoxFuture<'static,
                 ready.executor.register(context.waker());
                 return Poll::Pending;
             };
-            let Some((task, waker)) = tasks.get_mut(&id) else { continue };
+            let Some(((owner, future), waker)) = tasks.get_mut(&id) else { continue };
             let (poll, children) = host::simulation::capture_spawns(|| {
-                task.future.as_mut().poll(&mut Context::from_waker(waker))
+                future.as_mut().poll(&mut Context::from_waker(waker))
             });
             for child in children.tasks {
-                spawner.spawn(&task.owner, child);
+                spawner.spawn(owner, child);
             }
             for work in children.blocking {
-                spawner.spawn_blocking(&task.owner, work, &mut rng);
+                spawner.spawn_blocking(owner, work, &mut rng);
             }
             if poll.is_ready() {
                 tasks.remove(&id);

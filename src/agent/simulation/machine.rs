@@ -1,6 +1,7 @@
 //! Connects an agent's `Host` to its fake node.
 
 mod facts;
+mod salvage;
 mod tasks;
 
 use std::{
@@ -10,7 +11,7 @@ use std::{
 };
 
 use base::{ClusterId, Epoch, MemberId};
-use client::{Client, ClientOptions};
+use client::{Client, ClientError, ClientOptions};
 use control::{Control, Entry, Task};
 use host::{BoxError, Host, HostFacts, MembershipClient, Restored, simulation::Machine};
 use lineage::{Attestation, Blueprint, FenceRequest};
@@ -52,7 +53,14 @@ impl Machine for FakeMachine {
 
     async fn perform(&self, _node: &str, task: &Task) -> Result<String, BoxError> {
         delay(&self.world, 5..300).await;
-        let output = self.run_task(task)?;
+        let mut output = self.run_task(task)?;
+        if let Task::Image { attempt, choice } = task
+            && !choice.is_of_snapshot()
+            && self.world.lock().storage.is_some()
+        {
+            let image = Box::pin(self.salvage(*attempt, choice.lineage.epoch)).await?;
+            output.text = serde_json::to_string(&image)?;
+        }
         self.world.lock().step();
         if let Some(entry) = output.entry {
             self.control.commit(Entry::Recovery(entry)).await?;
@@ -87,7 +95,18 @@ impl Machine for FakeMachine {
         compacted: i64,
     ) -> io::Result<Restored> {
         delay(&self.world, 100..2000).await;
-        etcd_server::test_member(&*self.host().settings.disk, snapshot, revision, compacted)
+        let disk = self.host().settings.disk.clone();
+        let restored = etcd_server::test_member(&*disk, snapshot, revision, compacted)?;
+        let mut world = self.world.lock();
+        if world.storage().promises.fails_tests {
+            world.coverage.insert("test restore without keys");
+            return Ok(Restored { keys: Err(ClientError::NoEndpoints), ..restored });
+        }
+        // The check of the deltas is no test of a backup.
+        if restored.store.revision == revision && compacted < 0 {
+            world.storage().promises.tested.insert(revision);
+        }
+        Ok(restored)
     }
 
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient> {

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{progress::Origin, requests::Call};
 
+pub(super) const SPEC_FILE: &str = "/simulated/cluster.toml";
 /// The `--timeout` of every request.
 pub(super) const TIMEOUT_MS: u64 = 20_000;
 pub(super) const GOOD_SETTING: u32 = 10_000;
@@ -58,6 +59,16 @@ impl Operator {
     }
 
     pub(super) fn apply(&self) -> Call {
+        Call::Apply(ApplyRequest {
+            text: self.spec_text(),
+            source: SPEC_FILE.to_owned(),
+            timeout_ms: TIMEOUT_MS,
+            timeout_per_step: true,
+            ..Default::default()
+        })
+    }
+
+    pub(super) fn spec_text(&self) -> String {
         let world = self.world.lock();
         let mode = if world.is_automatic { "auto" } else { "ask" };
         let mut text = format!(
@@ -80,13 +91,7 @@ impl Operator {
                 LeaderPreference::Avoid => "leader = 'avoid'\n",
             };
         }
-        Call::Apply(ApplyRequest {
-            text,
-            source: "/simulated/cluster.toml".to_owned(),
-            timeout_ms: TIMEOUT_MS,
-            timeout_per_step: true,
-            ..Default::default()
-        })
+        text
     }
 
     /// Restores a backup that is on the host of a recorded voter.

@@ -42,9 +42,9 @@ use crate::{
 };
 
 #[derive(Debug)]
-struct SimulatedClock {
-    started: Instant,
-    ahead_s: Arc<AtomicI64>,
+pub(super) struct SimulatedClock {
+    pub(super) started: Instant,
+    pub(super) ahead_s: Arc<AtomicI64>,
 }
 
 /// The time on a correct clock.

@@ -92,12 +92,14 @@ const EVENTS: [(Event, u32); 24] = [
 pub(super) async fn start(operator: &mut Operator) {
     let world = operator.world.clone();
     world.lock().spawner.spawn(&CancellationToken::new(), tick(world.clone()));
-    for index in 0..operator.size {
-        bring_up(&world, index);
-    }
-    world.lock().elect();
-    operator.wait_until(TRIGGER_MAX, |world| world.log.state().group.leader.is_some()).await;
+    start_agents(operator).await;
     heal::form(operator).await;
+}
+
+pub(super) async fn start_agents(operator: &Operator) {
+    (0..operator.size).for_each(|index| bring_up(&operator.world, index));
+    operator.world.lock().elect();
+    operator.wait_until(TRIGGER_MAX, |world| world.log.state().group.leader.is_some()).await;
 }
 
 pub(super) async fn run(operator: &mut Operator) {

@@ -15,7 +15,7 @@ use std::{
 
 use backup::{BackupId, Keyring, Revisions};
 use base::Epoch;
-use disk::Disk as _;
+use disk::{Disk as _, sim::SimDisk};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use tokio::{
@@ -27,6 +27,7 @@ use self::{
     bucket::SimBucket,
     disks::Disks,
     keys::KeySpace,
+    objects::Memory,
     referee::Referee,
     settings::{KEY_FILE, Settings},
 };
@@ -38,6 +39,9 @@ pub(super) struct Storage {
     /// By host.
     pub(super) disks: Vec<Arc<Disks>>,
     pub(super) bucket_faults: Arc<Mutex<bucket::Faults>>,
+    pub(super) workstation: Arc<SimDisk>,
+    /// The content of the key file.
+    key: String,
     pub(super) keyring: Keyring,
     pub(super) referee: Arc<Referee>,
     pub(super) promises: Promises,
@@ -50,16 +54,23 @@ pub(super) struct Storage {
 impl Storage {
     pub(super) fn new(rng: &mut StdRng, nodes: &[Node]) -> Self {
         let settings = Settings::choose(rng);
-        let referee = Arc::new(Referee::new(settings));
-        let mut keyring = Keyring::default();
-        if settings.encrypts {
-            let (key, _) = backup::generate_key();
-            for Node { system_disk, .. } in nodes {
-                system_disk.create_dir_all("/simulated".as_ref()).unwrap();
-                disk::replace(&**system_disk, KEY_FILE.as_ref(), key.as_bytes()).unwrap();
-            }
-            keyring = Keyring::for_reading(&*nodes[0].system_disk, KEY_FILE.as_ref());
+        Self::with(settings, backup::generate_key().0, Arc::default(), nodes)
+    }
+
+    pub(super) fn on_new_hosts(&self, nodes: &[Node]) -> Self {
+        Self::with(self.settings, self.key.clone(), self.referee.bucket.clone(), nodes)
+    }
+
+    fn with(settings: Settings, key: String, bucket: Arc<Memory>, nodes: &[Node]) -> Self {
+        let (referee, workstation) =
+            (Arc::new(Referee::new(settings, bucket)), Arc::<SimDisk>::default());
+        workstation.create_dir_all(&std::env::temp_dir()).unwrap();
+        for disk in nodes.iter().map(|it| &it.system_disk).chain([&workstation]) {
+            disk.create_dir_all("/simulated".as_ref()).unwrap();
+            disk::replace(&**disk, KEY_FILE.as_ref(), key.as_bytes()).unwrap();
         }
+        let keyring =
+            settings.encrypts.then(|| Keyring::for_reading(&*workstation, KEY_FILE.as_ref()));
         let disks = nodes.iter().enumerate().map(|(host, node)| {
             Arc::new(Disks::new(host, node.system_disk.clone(), referee.clone()))
         });
@@ -67,7 +78,9 @@ impl Storage {
             settings,
             disks: disks.collect(),
             bucket_faults: Arc::default(),
-            keyring,
+            workstation,
+            key,
+            keyring: keyring.unwrap_or_default(),
             referee,
             promises: Promises::default(),
             images: BTreeMap::new(),
@@ -94,6 +107,12 @@ pub(super) struct Promises {
     pub(super) backups: Vec<Revisions>,
     /// The verified backups that have been compared with the model.
     pub(super) compared: BTreeSet<(BackupId, String)>,
+    /// The revisions at which a test member has read the keys.
+    pub(super) tested: BTreeSet<i64>,
+    /// While this is set, no test member can read its keys.
+    pub(super) fails_tests: bool,
+    /// The epoch that the last restore has opened.
+    pub(super) restored: Option<Epoch>,
     /// The sum of all jumps of a clock.
     pub(super) skew: Duration,
     /// Later states may have been recorded from a corrupt member.

@@ -34,6 +34,8 @@ use crate::{requests::RequestRouter, status::StatusReport};
 
 pub(super) const TICK: Duration = Duration::from_millis(200);
 pub(super) const STATE_DIR: &str = "/simulated/agent";
+/// The index of the operator's machine.
+pub(super) const WORKSTATION: usize = usize::MAX;
 /// The spec's `[recovery] per-day`.
 pub(super) const REPAIRS_PER_DAY: usize = 2;
 
@@ -99,7 +101,7 @@ impl World {
         let mut nodes: Vec<Node> = (1..=count)
             .map(|n| Node {
                 name: format!("n{n}"),
-                host: format!("192.0.2.{n}"),
+                host: format!("203.0.113.{n}"),
                 ..Node::default()
             })
             .collect();
@@ -130,6 +132,16 @@ impl World {
         }
     }
 
+    /// Replaces all hosts with empty ones, and returns the lost clusters. The bucket remains.
+    pub(super) fn replace_hosts(&mut self) -> BTreeMap<Epoch, Generation> {
+        for node in &mut self.nodes {
+            *node = Node { name: node.name.clone(), host: node.host.clone(), ..Node::default() };
+        }
+        self.storage = self.storage.as_ref().map(|it| it.on_new_hosts(&self.nodes));
+        (self.log, self.history) = (ControlLog::new(&self.nodes), History::default());
+        std::mem::take(&mut self.generations)
+    }
+
     pub(super) fn note(&mut self, text: impl Display) {
         self.trace.push(format!("{:8} ms  {text}", self.started.elapsed().as_millis()));
     }
@@ -155,8 +167,8 @@ impl World {
     }
 
     pub(super) fn can_reach(&self, from: usize, to: usize) -> bool {
-        from == to
-            || self.nodes[from].link == Link::Connected && self.nodes[to].link == Link::Connected
+        let is_connected = |it: usize| it == WORKSTATION || self.nodes[it].link == Link::Connected;
+        from == to || is_connected(from) && is_connected(to)
     }
 
     /// The newest generation.
@@ -189,6 +201,7 @@ impl World {
         if let Some(agent) = self.agents.remove(&index) {
             agent.crashed.cancel();
         }
+        self.storage.iter().for_each(|it| it.referee.excuse_event(index));
     }
 
     /// Advances everything that is faked. Called every [`TICK`], and after each change.

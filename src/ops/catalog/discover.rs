@@ -18,6 +18,7 @@ use wire::agentpb::{
     ListBackupsRequest, RecordDeltasRequest, StoreListing, agent_client::AgentClient,
 };
 
+pub(crate) use self::agents::read_through;
 use self::reader::Reader;
 use super::jobs;
 use crate::{

@@ -58,6 +58,10 @@ pub(super) async fn search(
     agent_options: &AgentOptions,
     prefer: Prefer,
 ) -> Result<AgentClient<Channel>, Missed> {
+    #[cfg(feature = "simulation")]
+    if let Some(agent) = crate::simulation::ask(|it| it.agent()) {
+        return Ok(agent.ok_or_else(|| Failure::new(NO_AGENT, "no agent answers"))?);
+    }
     if let Some(address) = &agent_options.agent {
         return Ok(named_agent(address, Some(spec), agent_options).await?);
     }

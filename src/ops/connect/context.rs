@@ -197,6 +197,10 @@ fn path_from(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
 }
 
 pub fn path() -> Option<PathBuf> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::ask(|_| ()).is_some() {
+        return None;
+    }
     std::path::absolute(path_from(|name| std::env::var_os(name))?).ok()
 }
 

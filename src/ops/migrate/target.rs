@@ -7,7 +7,6 @@ use client::{Client, ClientOptions};
 use host::ConnectError;
 use spec::{ClusterSpec, Launch};
 use tls::CertificateFiles;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
@@ -182,9 +181,9 @@ impl<'a> Target<'a> {
         request: &RecoverRequest,
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
-        let interrupts = signal(SignalKind::interrupt())?;
+        let interrupt = reporter.interrupt()?;
         let restored =
-            self.destination.restore(&mut self.agent, request.clone(), interrupts, reporter);
+            self.destination.restore(&mut self.agent, request.clone(), interrupt, reporter);
         require(Box::pin(restored).await?, UNFINISHED)?;
         self.clear().await;
         Ok(())

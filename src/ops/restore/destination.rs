@@ -9,7 +9,6 @@ use spec::{
     accounts::Login,
     edit::{Edit, edit_accounts},
 };
-use tokio::signal::unix::Signal;
 use tonic::{Code, Status, transport::Channel};
 use wire::agentpb::{
     ApplyRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
@@ -23,7 +22,7 @@ use crate::{
     outcome::{Failure, HELD, Outcome, REFUSED},
     planning::{self, view::NoteKind},
     provision::enrol,
-    reporter::{Output, Reporter},
+    reporter::{Interrupt, Output, Reporter},
 };
 
 /// The first control entry version whose agents restore stock etcd.
@@ -202,13 +201,13 @@ impl Destination<'_> {
     }
 
     /// Asks the agents to restore the snapshot that `request` names, and follows their progress.
-    /// `interrupts` must have listened since the caller's last step, because a new listener misses
+    /// `interrupt` must have listened since the caller's last step, because a new listener misses
     /// earlier signals.
     pub(crate) async fn restore(
         &self,
         agent: &mut AgentClient<Channel>,
         request: RecoverRequest,
-        mut interrupts: Signal,
+        mut interrupt: Interrupt,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
         let (id, timeout_ms) = (request.restore_id, base::millis(self.timeout));
@@ -217,7 +216,7 @@ impl Destination<'_> {
         // The agent may search for a leader before it responds.
         let response = tokio::select! {
             biased;
-            _ = interrupts.recv() => return Err(Failure::new(HELD, interrupted)),
+            () = &mut interrupt => return Err(Failure::new(HELD, interrupted)),
             response = agent.recover(request) => response,
         };
         let done = match response {
@@ -227,7 +226,7 @@ impl Destination<'_> {
                 tokio::select! {
                     biased;
                     done = following => done,
-                    _ = interrupts.recv() => Err(Failure::new(HELD, interrupted)),
+                    () = &mut interrupt => Err(Failure::new(HELD, interrupted)),
                     never = Box::pin(presence::report(agent, id)) => match never {},
                 }
             }

@@ -1,10 +1,7 @@
 //! The steps of a restore after its confirmation.
 
 use control::recovery::{Phase, Recovery};
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::{Duration, sleep, timeout},
-};
+use tokio::time::{Duration, sleep, timeout};
 use tonic::transport::Channel;
 use wire::agentpb::{
     EvidenceResponse, HelloRequest, RecoverRequest, agent_client::AgentClient,
@@ -70,7 +67,7 @@ impl Job<'_> {
         let Self { arguments, is_new, destination, environment, .. } = *self;
         // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
         // steps too.
-        let mut interrupts = signal(SignalKind::interrupt())?;
+        let mut interrupt = reporter.interrupt()?;
         if is_new {
             let formed = destination.form(agent, reporter).await?;
             if formed != Outcome::Verdict(Verdict::Converged) {
@@ -111,7 +108,7 @@ impl Job<'_> {
         };
         let staged = tokio::select! {
             biased;
-            _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
+            () = &mut interrupt => Err(Failure::new(HELD, INTERRUPTED)),
             staged = Box::pin(staged) => staged,
         };
         reporter.clear();
@@ -123,7 +120,7 @@ impl Job<'_> {
         let audited =
             Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter)
                 .await;
-        let done = destination.restore(agent, staged.clone(), interrupts, reporter).await;
+        let done = destination.restore(agent, staged.clone(), interrupt, reporter).await;
         audited.end(exit_status(&done), "", reporter).await;
         clean_up(agent, &done, file, &staged.snapshot, upload_to.is_some(), reporter).await;
         done

@@ -1,6 +1,6 @@
 //! Compares what `status` reports as protected with what the files restore (invariants 1, 2 and 4).
 
-use backup::{BackupId, Catalog, FileId, Revisions, Route};
+use backup::{BackupId, Catalog, Deletion, FileId, Reason, Revisions, Route, StillNeeded};
 use base::Epoch;
 use host::problem::ProblemCode;
 use rand::RngExt as _;
@@ -20,9 +20,17 @@ use crate::{
 };
 
 /// The time within which the agents notice a missing file, also in the bucket.
-const NOTICED: Duration = Duration::from_secs(150);
+pub(super) const NOTICED: Duration = Duration::from_secs(150);
 /// File names have whole seconds, and a backup is named after the start of its transfer.
 const TOLERANCE: Duration = Duration::from_secs(3);
+
+/// The part of the error for a refused deletion that follows the file's name.
+fn last_guard() -> String {
+    let file = FileId::Backup(BackupId { epoch: 1, revision: 1, at_s: 1 });
+    let deletion = Deletion { file, reason: Reason::Space };
+    let error = StillNeeded(deletion).to_string();
+    error.split_once(&deletion.to_string()).expect("the error names the file").1.to_owned()
+}
 
 impl World {
     /// Damages files. Only a read of all its content reveals damage that `is_hidden`.
@@ -78,16 +86,26 @@ pub(super) async fn audit(shared: &SharedWorld) -> Option<StatusReport> {
             if may_be_unaware { Revisions::without(&[range], &restorable) } else { Vec::new() };
         let reported = &mut world.storage().promises.reported;
         reported.extend(Revisions::without(&Revisions::without(&[range], &unknown), reported));
+        let excused = &world.storage().promises.excused;
+        let destroyed = Revisions::without(&[range], &Revisions::without(&[range], excused));
+        let destroyed = Revisions::without(&destroyed, &restorable);
+        assert!(
+            may_be_unaware || destroyed.is_empty(),
+            "invariant 6: {destroyed:?} is lost, but still reported"
+        );
         check_contents(world, &catalog, range);
     }
     check_promises(world, &restorable);
     check_verified(world, &catalog);
     let has_loss = report.problems().iter().any(|it| it.code == ProblemCode::HistoryLost);
     world.coverage.extend(has_loss.then_some("loss reported"));
-    // After a jump back, a host takes pruned files for recent ones.
-    let has_jumped = !world.storage().promises.skew.is_zero();
+    let is_refused = report.problems().iter().any(|it| it.text.contains(&last_guard()));
     assert!(
-        !has_loss || has_jumped || world.storage().referee.is_disturbed(),
+        !is_refused || world.storage().referee.is_disturbed(),
+        "invariant 3: only the last guard has kept a file"
+    );
+    assert!(
+        !has_loss || world.storage().referee.is_disturbed(),
         "a loss is reported although no file was harmed"
     );
     Some(report)
@@ -133,7 +151,7 @@ fn check_contents(world: &mut World, catalog: &Catalog, range: Revisions) {
 }
 
 impl World {
-    pub(super) fn may_be_corrupt(&mut self, state: BackupId) -> bool {
+    pub(in crate::simulation) fn may_be_corrupt(&mut self, state: BackupId) -> bool {
         self.storage()
             .promises
             .corrupt_since
@@ -176,6 +194,13 @@ fn check_verified(world: &mut World, catalog: &Catalog) {
     for route in catalog.routes().into_iter().filter(|it| it.is_verified) {
         let id = route.manifest.id;
         if world.storage().promises.compared.insert((id, route.manifest.snapshot.sha256.clone())) {
+            let is_confirmed =
+                route.manifest.confirmed_by.as_ref().is_some_and(|it| !it.is_empty());
+            let is_tested = world.storage().promises.tested.contains(&id.revision);
+            assert!(
+                is_confirmed && is_tested,
+                "invariant 2: backup {id} is verified, but confirmed: {is_confirmed}, tested: {is_tested}"
+            );
             let found =
                 restored(catalog, &Route { state: id, ..route }).map_err(|it| it.to_string());
             let fault = found.map_or_else(Some, |it| world.difference(id.epoch, id.revision, &it));

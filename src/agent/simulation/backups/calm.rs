@@ -47,13 +47,13 @@ pub(super) async fn run(operator: &mut Operator) {
                     .position(|it| it.code == ProblemCode::WritesNotRecorded && it.subject == host);
                 at.map(|at| problems.remove(at));
             }
-            if problems.is_empty() {
+            if problems.is_empty() && !world.lock().storage().referee.owes_event() {
                 return;
             }
         }
         assert!(
             started.elapsed() < CALM_MAX,
-            "invariant 8: location {lacking:?} lacks a new verified backup, or problems remain: {problems:?}"
+            "invariants 4 and 8: location {lacking:?} lacks a new verified backup, a deletion lacks its event, or problems remain: {problems:?}"
         );
     }
 }

@@ -27,6 +27,8 @@ pub(super) enum Fault {
     BucketErrors,
     StaleListing,
     ClockJump,
+    /// Test members start, but their keys cannot be read.
+    FailingTests,
     CorruptMember,
     Harm(Harm),
 }
@@ -67,6 +69,7 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
             world.nodes[index].clock_ahead_s.store(jump_s, Ordering::Relaxed);
             world.storage().promises.skew += Duration::from_secs(jump_s.unsigned_abs());
         }
+        Fault::FailingTests => world.storage().promises.fails_tests = true,
         Fault::CorruptMember => corrupt(world, index),
         Fault::Harm(harm) => damage(world, harm),
     }
@@ -78,7 +81,7 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
 }
 
 /// The faults that [`end`] can end.
-pub(super) const TEMPORARY: [Fault; 8] = [
+pub(super) const TEMPORARY: [Fault; 9] = [
     Fault::PowerCutInWrite,
     Fault::FullDisk,
     Fault::Unmount,
@@ -87,6 +90,7 @@ pub(super) const TEMPORARY: [Fault; 8] = [
     Fault::BucketErrors,
     Fault::StaleListing,
     Fault::ClockJump,
+    Fault::FailingTests,
 ];
 
 pub(super) fn end(shared: &SharedWorld, fault: Fault, index: usize) {
@@ -107,6 +111,7 @@ pub(super) fn end(shared: &SharedWorld, fault: Fault, index: usize) {
         Fault::BucketErrors => bucket.lock().failing_percent = 0,
         Fault::StaleListing => bucket.lock().stale = None,
         Fault::ClockJump => world.nodes[index].clock_ahead_s.store(0, Ordering::Relaxed),
+        Fault::FailingTests => world.storage().promises.fails_tests = false,
         Fault::WriteError | Fault::CorruptMember | Fault::Harm(_) => {}
     }
 }

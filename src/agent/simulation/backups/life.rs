@@ -6,9 +6,9 @@ use tokio_util::sync::CancellationToken;
 use wire::agentpb::progress::Kind;
 
 use super::{
-    audit, calm,
+    audit, calm, disasters,
     faults::{self, Fault, Harm},
-    restore, writes,
+    restore, trials, workstation, writes,
 };
 use crate::{
     backups::{self, BackupKind},
@@ -37,15 +37,20 @@ enum Event {
     Blackout,
     /// One member becomes corrupt while another is cut off, so that no majority agrees.
     Dispute,
+    /// `backup prune` on the workstation.
+    Prune,
+    LostMajority,
     Storage(Fault),
 }
 
 /// The events and their weights.
-const EVENTS: [(Event, u32); 27] = [
+const EVENTS: [(Event, u32); 30] = [
     (Event::Command(Command::Create), 3),
     (Event::Command(Command::Verify), 2),
-    (Event::Command(Command::Prune), 3),
-    (Event::Restore, 2),
+    (Event::Command(Command::Prune), 2),
+    (Event::Prune, 2),
+    (Event::Restore, 4),
+    (Event::LostMajority, 3),
     (Event::InterruptedRestore, 6),
     (Event::Host(HostFault::Election), 2),
     (Event::Host(HostFault::AgentCrash), 3),
@@ -64,6 +69,7 @@ const EVENTS: [(Event, u32); 27] = [
     (Event::Storage(Fault::BucketErrors), 2),
     (Event::Storage(Fault::StaleListing), 2),
     (Event::Storage(Fault::ClockJump), 2),
+    (Event::Storage(Fault::FailingTests), 2),
     (Event::Storage(Fault::CorruptMember), 1),
     (Event::Storage(Fault::Harm(Harm::Deletion)), 3),
     (Event::Storage(Fault::Harm(Harm::Truncation)), 1),
@@ -74,14 +80,13 @@ const EVENTS: [(Event, u32); 27] = [
 pub(in crate::simulation) async fn run(operator: &mut Operator) {
     schedule::start(operator).await;
     let world = operator.world.clone();
-    let (spawner, count) = {
+    let count = {
         let mut world = world.lock();
         let settings = world.storage().settings;
         world.note(format_args!("{settings:?}"));
-        (world.spawner.clone(), world.rng.random_range(6..16))
+        world.rng.random_range(6..16)
     };
-    spawner.spawn(&CancellationToken::new(), writes::run(world.clone()));
-    spawner.spawn(&CancellationToken::new(), audit::run(world.clone()));
+    let mut clients = start_clients(&world);
     for _ in 0..count {
         delay(&world, 0..30_000).await;
         let (event, index) = {
@@ -92,8 +97,10 @@ pub(in crate::simulation) async fn run(operator: &mut Operator) {
         };
         match event {
             Event::Command(command) => start(&world, command, index),
-            Event::Restore => drop(restore::run(operator, index).await),
-            Event::InterruptedRestore => restore::interrupt(operator).await,
+            Event::Restore => Box::pin(restore::run(operator, index)).await,
+            Event::Prune => Box::pin(workstation::prune(operator, index)).await,
+            Event::LostMajority => disasters::lose_majority(operator, index).await,
+            Event::InterruptedRestore => Box::pin(restore::interrupt(operator)).await,
             Event::Host(fault) => schedule::inject(&world, fault, index),
             Event::Blackout => {
                 (0..operator.size).for_each(|it| schedule::inject(&world, HostFault::PowerCut, it));
@@ -105,7 +112,22 @@ pub(in crate::simulation) async fn run(operator: &mut Operator) {
             Event::Storage(fault) => faults::inject(&world, fault, index),
         }
     }
-    calm::run(operator).await;
+    if world.lock().rng.random_ratio(1, 4) {
+        clients.cancel();
+        Box::pin(disasters::rebuild(operator)).await;
+        clients = start_clients(&world);
+    }
+    Box::pin(calm::run(operator)).await;
+    Box::pin(trials::run(operator)).await;
+    clients.cancel();
+}
+
+/// Starts the writes and the audits, which run until the result is cancelled.
+fn start_clients(world: &SharedWorld) -> CancellationToken {
+    let (spawner, clients) = (world.lock().spawner.clone(), CancellationToken::new());
+    spawner.spawn(&clients, writes::run(world.clone()));
+    spawner.spawn(&clients, audit::run(world.clone()));
+    clients
 }
 
 /// Starts a command on a host. It runs beside the following events.

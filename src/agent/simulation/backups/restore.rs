@@ -1,179 +1,198 @@
-//! Restores from the real backups (invariants 5 and 9). An agent builds the snapshot, and the agents
-//! run their real protocol. The building and installation of data directories are faked.
+//! Runs the real `restore` beside faults, and checks what it prints and restores (invariants 5, 6
+//! and 9). The building and installation of data directories are faked.
 
-use std::path::Path;
+use std::cell::Cell;
 
-use backup::BackupId;
+use backup::{BackupId, Catalog};
 use control::recovery::Phase;
+use ops::outcome::{FAILED, HELD, OK, REFUSED, USAGE};
 use rand::RngExt as _;
-use tokio::{
-    sync::oneshot,
-    time::{Duration, Instant, sleep, timeout, timeout_at},
-};
-use tokio_stream::StreamExt as _;
-use tonic::{Request, Status};
-use wire::agentpb::{
-    BuildSnapshotRequest, Progress, RecoverRequest, StoreListing,
-    progress::{Kind, Outcome},
-};
+use tokio::time::{Duration, Instant, sleep};
 
-use crate::{
-    backups::catalog,
-    recovery::snapshot::{self, SnapshotRecipe},
-    requests::{Call, RequestRouter},
-    simulation::{
-        node::Link,
-        operator::{OPERATION_MAX, Operator, recover_request},
-        process::bring_up,
-        storage::keys::KeySpace,
-        world::{SharedWorld, World},
-    },
-};
+use super::workstation::{self, COMMAND_MAX, LOST, Options, Printed};
+use crate::simulation::{node::Link, operator::Operator, process::bring_up, world::World};
 
 /// The longest time for which one failed host may keep the others stopped.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The command's `--timeout`.
-const COMMAND_MAX: Duration = Duration::from_secs(120);
 
-/// Restores a random state through the agent on a host. Returns the last line, unless that agent crashes.
-pub(in crate::simulation) async fn run(operator: &Operator, index: usize) -> Option<Progress> {
-    let end = timeout(OPERATION_MAX, start(&operator.world, index)).await;
-    end.expect("R19: a restore never ends").ok()
+/// The latest state that the files of a verified backup lead to, if every listing must show it.
+fn latest_verified(world: &mut World) -> Option<BackupId> {
+    let catalog = Catalog::new(world.surely_listed()?);
+    catalog.routes().into_iter().filter(|it| it.is_verified).map(|it| it.state).max()
 }
 
-fn start(shared: &SharedWorld, index: usize) -> oneshot::Receiver<Progress> {
-    let ((sender, end), world) = (oneshot::channel(), shared.lock());
-    let Some(agent) = world.agents.get(&index) else { return end };
-    let (router, shared) = (agent.router.clone(), shared.clone());
-    world.spawner.spawn(&agent.crashed, async move {
-        let end = Box::pin(command(&shared, &router)).await;
-        let end = end.unwrap_or_else(|it| Progress {
-            text: it.message().to_owned(),
-            outcome: Outcome::Refused.into(),
-            ..Progress::default()
-        });
-        shared.lock().note(format_args!("restore: {:?}: {}", end.outcome(), end.text));
-        drop(sender.send(end));
-    });
-    end
+/// Lists the backups, and chooses a state in the latest range.
+pub(super) async fn choose(operator: &Operator, agent: usize) -> Option<BackupId> {
+    let before = latest_verified(&mut operator.world.lock());
+    let (backups, has_warned) =
+        workstation::list(operator, Options { agent, ..Options::default() }).await?;
+    let (world, range) = (&mut *operator.world.lock(), backups.catalog.ranges().pop());
+    let state = |it: BackupId| (it.epoch, it.revision);
+    let is_complete =
+        range.map(|it| state(it.last)) >= before.min(latest_verified(world)).map(state);
+    assert!(is_complete || has_warned, "invariant 6: a listing omits {before:?} without a warning");
+    world.coverage.extend(has_warned.then_some("incomplete listing"));
+    let revision = world.rng.random_range(range?.first.revision..=range?.last.revision);
+    Some(BackupId { revision, ..range?.first })
 }
 
-/// The calls that `etcd-manager restore` makes.
-async fn command(world: &SharedWorld, router: &RequestRouter) -> Result<Progress, Status> {
-    let cluster = &router.cluster;
-    let found = Box::pin(catalog::gather(cluster, StoreListing::Fresh)).await.catalog;
-    let range = found.ranges().pop().ok_or_else(|| Status::not_found("there is no backup"))?;
-    let revision = world.lock().rng.random_range(range.first.revision..=range.last.revision);
-    let route = found.route_to(range.first.epoch, revision).expect("a listed state has a route");
-    let (backup, sha256) = (route.manifest.id, route.manifest.snapshot.sha256.clone());
-    let host = cluster.host.name().unwrap_or_default().to_owned();
-    world
-        .lock()
-        .note(format_args!("restore of revision {revision} from backup {backup}, through {host}"));
-    let recipe = SnapshotRecipe {
-        backup,
-        sha256,
-        revision,
-        discards_v2_keys: false,
-        unknown_lease_ttl: None,
+/// Restores a state, or without one the latest. Checks the result against the exit status.
+pub(super) async fn checked(
+    operator: &Operator,
+    state: Option<BackupId>,
+    options: Options,
+) -> Printed {
+    let (before, was_idle, latest) = {
+        let mut world = operator.world.lock();
+        (world.last_restore(), world.log.state().recovery.is_none(), latest_verified(&mut world))
     };
-    let request = BuildSnapshotRequest {
-        recipe: serde_json::to_string(&recipe).unwrap(),
-        ..Default::default()
+    let options = Options { revision: state.map(|it| it.revision), ..options };
+    let printed = workstation::restore(operator, options).await;
+    let world = &mut *operator.world.lock();
+    let restored = world.last_restore().filter(|it| Some(*it) != before && was_idle);
+    let is_unchanged = options.is_dry_run || [USAGE, REFUSED].contains(&printed.status);
+    assert!(
+        !is_unchanged || restored.is_none(),
+        "invariant 9: the data is replaced, but: {printed:?}"
+    );
+    if printed.status != OK || options.is_dry_run || !was_idle {
+        return printed;
+    }
+    let epoch = restored.expect("invariant 9: a restore succeeds without an effect");
+    let image = world.storage().images[&epoch].clone();
+    let is_of = |epoch: &u64| {
+        world.generations[&base::Epoch::new(*epoch)].keys.written.contains_key(&image.revision)
     };
-    // The file exists for as long as this call is open.
-    let mut built = Box::pin(snapshot::build(cluster.clone(), request)).await?;
-    let snapshot = loop {
-        let response = built.next().await.ok_or_else(|| Status::aborted("no snapshot"))??;
-        if !response.path.is_empty() {
-            break response.path;
-        }
-    };
-    check_snapshot(&mut world.lock(), &*cluster.host.settings.disk, snapshot.as_ref(), route.state);
-    let request = RecoverRequest {
-        restores: true,
-        snapshot,
-        snapshot_host: host,
-        timeout_ms: base::millis(COMMAND_MAX),
-        ..recover_request()
-    };
-    let lines = Box::pin(router.submit(Request::new(request), Call::Recover)).await?.into_inner();
-    let end = lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End).next().await;
-    end.ok_or_else(|| Status::aborted("the stream has ended"))
+    let source = world.generations.keys().map(|it| it.get()).rfind(is_of).unwrap_or(1);
+    let state = state.unwrap_or(BackupId { epoch: source, revision: image.revision, at_s: 0 });
+    if !world.may_be_corrupt(state) {
+        let difference = world.difference(state.epoch, state.revision, &image);
+        assert!(difference.is_none(), "invariant 5: the restored {state} is wrong: {difference:?}");
+    }
+    if let Some(latest) =
+        latest.filter(|_| options.revision.is_none() && world.surely_listed().is_some())
+    {
+        let is_latest = state.revision >= latest.revision;
+        assert!(
+            is_latest || printed.has_warned,
+            "invariant 6: a restore omits {latest} without a warning"
+        );
+        world.coverage.insert("latest state restored");
+    }
+    printed
 }
 
-fn check_snapshot(world: &mut World, disk: &dyn disk::Disk, file: &Path, state: BackupId) {
-    // The disk may have failed since.
-    let Some(keys) = KeySpace::read(disk, file).ok().filter(|_| !world.may_be_corrupt(state))
-    else {
-        return;
+impl World {
+    /// The epoch that the last restore has opened.
+    fn last_restore(&self) -> Option<base::Epoch> {
+        self.storage.as_ref()?.promises.restored
+    }
+}
+
+/// Restores a random state through the agent on a host, sometimes with a dry run or a Ctrl-C.
+pub(super) async fn run(operator: &Operator, agent: usize) {
+    let Some(state) = choose(operator, agent).await else { return };
+    let options = {
+        let mut world = operator.world.lock();
+        let interrupt = Instant::now() + world.duration(0..8000);
+        let interrupt = world.rng.random_ratio(1, 4).then_some(interrupt);
+        Options { agent, is_dry_run: world.rng.random_ratio(1, 4), interrupt, ..Options::default() }
     };
-    let difference = world.difference(state.epoch, state.revision, &keys);
-    assert!(difference.is_none(), "invariant 5: the snapshot of {state} is wrong: {difference:?}");
+    let printed = checked(operator, Some(state), options).await;
+    let is_interrupted = printed.status == HELD && options.interrupt.is_some();
+    operator.world.lock().coverage.extend(is_interrupted.then_some("Ctrl-C in a restore"));
+}
+
+/// Follows the advice for a cluster that has lost all its data: the latest state, or else any.
+pub(in crate::simulation) async fn after_loss(operator: &Operator, agent: usize) {
+    let options = Options { agent, ..Options::default() };
+    if checked(operator, None, options).await.status != OK
+        && let Some(state) = choose(operator, agent).await
+    {
+        checked(operator, Some(state), options).await;
+    }
+}
+
+/// Whether three voters and their agents are up and idle.
+pub(super) fn is_healthy(world: &World) -> bool {
+    let is_up = |it| {
+        world.serving(it).is_some()
+            && world.agents.contains_key(&it)
+            && world.nodes[it].link == Link::Connected
+            && !world.nodes[it].disk.is_corrupt()
+    };
+    world.is_idle() && world.etcd().voters().count() == 3 && (0..world.nodes.len()).all(is_up)
 }
 
 /// Restores a healthy cluster of three, and cuts one host's power once the members are being stopped.
 pub(super) async fn interrupt(operator: &Operator) {
     let world = &operator.world;
-    let index = world.lock().rng.random_range(0..operator.size);
-    let is_healthy = |world: &World| {
-        let is_up = |it| {
-            world.serving(it).is_some()
-                && world.agents.contains_key(&it)
-                && world.nodes[it].link == Link::Connected
-        };
-        world.is_idle() && world.etcd().voters().count() == 3 && (0..world.nodes.len()).all(is_up)
+    let agent = world.lock().rng.random_range(0..operator.size);
+    let Some(state) = choose(operator, agent).await.filter(|_| is_healthy(&world.lock())) else {
+        return;
     };
-    if !is_healthy(&world.lock()) {
-        return;
+    let (before, asked, has_ended) =
+        (world.lock().last_restore(), Instant::now(), Cell::new(false));
+    let command = async {
+        let printed = checked(operator, Some(state), Options { agent, ..Options::default() }).await;
+        has_ended.set(true);
+        // A command that times out or loses its own agent reports no result.
+        Some(printed).filter(|it| asked.elapsed() < COMMAND_MAX && it.last != LOST)
+    };
+    let (printed, cut) =
+        futures::join!(Box::pin(command), Box::pin(fail_host(operator, agent, &has_ended)));
+    let Some((victim, boots)) = cut else { return };
+    if let Some(printed) = printed {
+        sleep(Duration::from_secs(5)).await;
+        let world = world.lock();
+        let (is_restored, says_so) =
+            (world.last_restore() != before, [OK, HELD].contains(&printed.status));
+        let has_lost_agent = victim == agent && printed.status == FAILED;
+        assert!(
+            is_restored == says_so || has_lost_agent || !world.has_boots(&boots),
+            "invariant 9: restored: {is_restored}, but: {printed:?}"
+        );
     }
-    let (before, asked) = (world.lock().etcd().epoch, Instant::now());
-    let mut end = start(world, index);
-    if !operator
-        .wait_until(PAUSE_MAX, |it| it.log.state().recovery.is_some() || !end.is_empty())
-        .await
-        || !end.is_empty()
-    {
-        return;
+    bring_up(world, victim);
+}
+
+/// Cuts the power of a host during the restore, and waits for the others to serve. Returns that host,
+/// and the number of boots of each.
+async fn fail_host(
+    operator: &Operator,
+    agent: usize,
+    has_ended: &Cell<bool>,
+) -> Option<(usize, Vec<u32>)> {
+    let world = &operator.world;
+    let has_begun = |world: &World| world.log.state().recovery.is_some() || has_ended.get();
+    if !operator.wait_until(PAUSE_MAX, has_begun).await || has_ended.get() {
+        return None;
     }
     let (commits, victim) = {
         let world = &mut *world.lock();
-        let candidates = [index, world.log.leader.unwrap_or(0), world.rng.random_range(0..3)];
-        (
-            world.log.state().applied + world.rng.random_range(0..40),
-            candidates[world.rng.random_range(0..3)],
-        )
+        let candidates = [agent, world.log.leader.unwrap_or(0), world.rng.random_range(0..3)];
+        let commits = world.log.state().applied + world.rng.random_range(0..40);
+        (commits, candidates[world.rng.random_range(0..3)])
     };
     operator.wait_until(PAUSE_MAX, |it| it.log.state().applied >= commits || it.is_idle()).await;
-    let (cut, boots) = (Instant::now(), cut_power(&mut world.lock(), victim, index));
+    let boots = cut_power(&mut world.lock(), victim, agent);
     let serves = |world: &World| {
         world.etcd().leader.is_some()
             && world.log.state().recovery.as_ref().is_none_or(|it| it.phase.has_opened())
     };
     let has_served = operator.wait_until(PAUSE_MAX, serves).await;
-    // An earlier fault may have taken a second host meanwhile.
-    let is_only_fault =
-        |world: &World| world.nodes.iter().map(|it| it.boots).eq(boots.iter().copied());
     assert!(
-        has_served || !is_only_fault(&world.lock()),
-        "invariant 9: two hosts do not serve {:?} after the third has failed",
-        cut.elapsed()
+        has_served || !world.lock().has_boots(&boots),
+        "invariant 9: two hosts do not serve a minute after the third has failed"
     );
-    // A command that times out reports no result.
-    if let Ok(Ok(end)) = timeout_at(asked + COMMAND_MAX, &mut end).await {
-        sleep(Duration::from_secs(5)).await;
-        let world = world.lock();
-        let (is_restored, says_so) = (
-            world.etcd().epoch != before,
-            [Outcome::Converged, Outcome::Held].contains(&end.outcome()),
-        );
-        assert!(
-            is_restored == says_so || !is_only_fault(&world),
-            "invariant 9: restored: {is_restored}, but the command says: {}",
-            end.text
-        );
+    Some((victim, boots))
+}
+
+impl World {
+    /// False if an earlier fault has taken a second host meanwhile.
+    fn has_boots(&self, boots: &[u32]) -> bool {
+        self.nodes.iter().map(|it| it.boots).eq(boots.iter().copied())
     }
-    bring_up(world, victim);
 }
 
 /// Returns the number of boots of each host.

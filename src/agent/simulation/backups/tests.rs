@@ -6,7 +6,8 @@ use crate::simulation::{
 };
 
 /// The fixed seeds must reach each of these.
-const REQUIRED_COVERAGE: [&str; 20] = [
+const REQUIRED_COVERAGE: [&str; 31] = [
+    "automatic recovery",
     "backup create",
     "backup prune",
     "backup pruned",
@@ -14,18 +15,28 @@ const REQUIRED_COVERAGE: [&str; 20] = [
     "backup restored",
     "backup verify",
     "corrupt member",
+    "Ctrl-C in a restore",
     "delta deleted for space",
     "delta pruned",
     "deltas merged",
+    "dry run beside a restore",
     "file read through another agent",
+    "incomplete listing",
     "last copy destroyed",
+    "latest state restored",
+    "log extended by backups",
     "loss reported",
+    "lost revision named",
     "power cut between two disk operations",
+    "prune beside another spec",
+    "rebuild from the bucket",
     "reported state expired",
     "restore",
     "restore loses the leader agent",
     "restore loses the snapshot's host",
+    "restore on full disks",
     "state restored from deltas",
+    "test restore without keys",
     "unmounted disk",
 ];
 
@@ -35,7 +46,7 @@ fn live(seed: u64) -> Report {
 
 #[test]
 fn backups_keep_their_promises() {
-    require(live, 0..25, &REQUIRED_COVERAGE);
+    require(live, 0..30, &REQUIRED_COVERAGE);
 }
 
 #[test]

@@ -37,6 +37,16 @@ impl World {
         )
     }
 
+    /// The true listings, unless an agent may miss some of their files without knowing it.
+    pub(in crate::simulation) fn surely_listed(&mut self) -> Option<Vec<ListedLocation>> {
+        let storage = self.storage();
+        let is_off = storage.disks.iter().any(|it| it.backups.is_off());
+        let is_sure = !is_off
+            && !storage.referee.is_disturbed()
+            && storage.bucket_faults.lock().stale.is_none();
+        is_sure.then(|| self.true_catalog().sources().to_vec())
+    }
+
     /// Reads every file.
     pub(super) fn truly_restorable(&mut self) -> Vec<Revisions> {
         let catalog = self.true_catalog();

@@ -25,11 +25,11 @@ pub(super) async fn run(world: SharedWorld) {
 /// `number` is the ID for a new lease.
 fn act(world: &mut World, number: i64) {
     let has_small_disks = world.storage().settings.has_small_disks;
-    let World { generations, rng, .. } = world;
+    let World { generations, rng, nodes, .. } = world;
     let Some(etcd) = generations.values_mut().next_back().filter(|it| it.leader.is_some()) else {
         return;
     };
-    let (keys, epoch) = (&mut etcd.keys, etcd.epoch);
+    let keys = &mut etcd.keys;
     match rng.random_range(0..30) {
         0..3 => keys.compacted = keys.compacted.max(keys.revision - rng.random_range(0..4)).max(1),
         3 => drop(keys.leases.insert(number, ttl_of(number))),
@@ -52,11 +52,6 @@ fn act(world: &mut World, number: i64) {
             keys.commit(changes);
         }
     }
-    let revision = keys.revision;
-    for node in
-        world.nodes.iter_mut().filter(|it| it.active_member().is_some_and(|it| it.epoch == epoch))
-    {
-        node.revision = revision;
-    }
+    etcd.step(nodes);
     world.storage().written.send_replace(());
 }

@@ -47,8 +47,13 @@ impl Disks {
 
     /// Gives the backup disk its usual capacity.
     pub(in crate::simulation) fn make_room(&self) {
+        self.take_room(0);
+    }
+
+    /// Lets other files take a part of a small disk.
+    pub(in crate::simulation) fn take_room(&self, bytes: u64) {
         let small = base::limits::DISK_RESERVE + rebuild_bytes(0) + SMALL_BYTES;
-        self.backups.limit_bytes(self.referee.settings.has_small_disks.then_some(small));
+        self.backups.limit_bytes(self.referee.settings.has_small_disks.then_some(small - bytes));
     }
 
     /// Loses a part of the data that is not synced.

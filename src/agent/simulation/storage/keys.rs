@@ -122,6 +122,13 @@ impl KeySpace {
         wrong
     }
 
+    /// The key space of a member that lacks the revisions after this one.
+    pub(in crate::simulation) fn until(&self, revision: i64) -> Self {
+        let (mut earlier, revision) = (self.clone(), revision.min(self.revision));
+        earlier.rows.retain(|it| it.pair.mod_revision <= revision);
+        Self { revision, compacted: self.compacted.min(revision), ..earlier }
+    }
+
     /// The start of a new generation, whose revision has been raised by `bump`.
     pub(in crate::simulation) fn restarted(&self, revision: i64, bump: i64) -> Self {
         let (rows, revision) = (self.stored(revision, revision), revision + bump);

@@ -19,12 +19,17 @@ use super::{
     settings::Settings,
 };
 
+const COPY_DELETED: &str = "local copy deleted";
+const TRIMMED: &str = "delta deleted for space";
+
 /// It is called from within disk operations, so it has no access to the world.
 #[derive(Debug)]
 pub(in crate::simulation) struct Referee {
     pub(in crate::simulation) settings: Settings,
     pub(in crate::simulation) bucket: Arc<Memory>,
     findings: Mutex<Findings>,
+    /// The hosts that have deleted files for space since their last event about that.
+    unannounced: Mutex<BTreeSet<usize>>,
     /// Set once the agents may have a reason to withdraw deltas, or an outdated view of the files.
     is_disturbed: AtomicBool,
 }
@@ -37,10 +42,11 @@ pub(in crate::simulation) struct Findings {
 }
 
 impl Referee {
-    pub(in crate::simulation) fn new(settings: Settings) -> Self {
+    pub(in crate::simulation) fn new(settings: Settings, bucket: Arc<Memory>) -> Self {
         Self {
             settings,
-            bucket: Arc::default(),
+            bucket,
+            unannounced: Mutex::default(),
             findings: Mutex::default(),
             is_disturbed: false.into(),
         }
@@ -59,6 +65,15 @@ impl Referee {
         self.is_disturbed.load(Ordering::Relaxed)
     }
 
+    /// Called when a host has committed the event, or has crashed before it could.
+    pub(in crate::simulation) fn excuse_event(&self, host: usize) {
+        self.unannounced.lock().remove(&host);
+    }
+
+    pub(in crate::simulation) fn owes_event(&self) -> bool {
+        !self.unannounced.lock().is_empty()
+    }
+
     pub(in crate::simulation) fn take_findings(&self) -> Findings {
         std::mem::take(&mut self.findings.lock())
     }
@@ -70,7 +85,11 @@ impl Referee {
         path: &Path,
     ) {
         let (dir, name) = path.to_str().unwrap().rsplit_once('/').unwrap();
-        self.check(&format!("host {}", host + 1), &in_directory(disk.clone(), dir), name);
+        let situation =
+            self.check(&format!("host {}", host + 1), &in_directory(disk.clone(), dir), name);
+        self.unannounced
+            .lock()
+            .extend(matches!(situation, Some(COPY_DELETED | TRIMMED)).then_some(host));
     }
 
     pub(in crate::simulation) fn check_bucket_deletion(&self, key: &str) {
@@ -78,19 +97,20 @@ impl Referee {
         self.check("the bucket", &in_bucket(self.bucket.clone(), dir), name);
     }
 
-    fn check(&self, location: &str, store: &Store, name: &str) {
+    fn check(&self, location: &str, store: &Store, name: &str) -> Option<&'static str> {
         let verdict = if let Some(Ok(id)) = name.strip_suffix(".json").map(str::parse) {
             self.findings.lock().notes.push(format!("{location} deletes backup {id}"));
             self.check_backup(store, id)
         } else if let Ok(id) = name.parse() {
             self.check_delta(store, id)
         } else {
-            return;
+            return None;
         };
         match verdict {
             Ok(situation) => drop(self.findings.lock().coverage.insert(situation)),
             Err(why) => self.object(format!("{why}: {location} deletes {name}")),
         }
+        verdict.ok()
     }
 
     fn check_backup(&self, store: &Store, id: BackupId) -> Result<&'static str, &'static str> {
@@ -107,7 +127,7 @@ impl Referee {
                 .iter()
                 .any(|it| it.id == id && it.verified.is_some() >= backup.verified.is_some())
         {
-            return Ok("local copy deleted");
+            return Ok(COPY_DELETED);
         }
         if backup.verified.is_some() && later.iter().all(|it| it.verified.is_none()) {
             return Err("invariant 3: the last verified backup is deleted");
@@ -135,8 +155,11 @@ impl Referee {
         if is_needed && (store.is_local() || !self.is_disturbed()) {
             return Err("invariant 3: a delta after the last verified backup is deleted");
         }
-        Ok(if self.settings.has_small_disks && store.is_local() {
-            "delta deleted for space"
+        // On small disks, `keep-deltas` outlasts the life.
+        let has_base =
+            backups.iter().any(|it| it.id.epoch == id.end.epoch && it.id.revision <= id.after);
+        Ok(if self.settings.has_small_disks && store.is_local() && has_base {
+            TRIMMED
         } else {
             "delta pruned"
         })

@@ -52,6 +52,10 @@ impl Settings {
         }
     }
 
+    pub(in crate::simulation) const fn keeping_nothing(self) -> Self {
+        Self { keep_last: 1, keep_deltas: self.delta_every, ..self }
+    }
+
     pub(in crate::simulation) fn has_bucket(self) -> bool {
         self.off_host != OffHost::None
     }

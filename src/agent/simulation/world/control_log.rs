@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use control::{AgentRecord, ControlState, ENTRY_VERSION, simulation::Committed};
+use control::{AgentRecord, ControlState, ENTRY_VERSION, Entry, simulation::Committed};
 use rand::RngExt as _;
 use tokio::{sync::watch, time::Instant};
 
@@ -13,6 +13,7 @@ use crate::simulation::node::{Link, Node};
 
 /// Several times the length of the longest ordinary run.
 const ENTRIES_MAX: usize = 2000;
+const SPACE_EVENT: &str = "of disk space by deleting";
 
 pub(crate) struct ControlLog {
     initial: Arc<ControlState>,
@@ -102,6 +103,11 @@ impl World {
         if let Some(entry) = committed.accepted() {
             self.note(format_args!("agent {} commits {entry:?}", from + 1));
             self.check_entry(entry);
+            if let (Some(storage), Entry::Event { text, .. }) = (&self.storage, entry)
+                && text.contains(SPACE_EVENT)
+            {
+                storage.referee.excuse_event(from);
+            }
         }
         self.log.entries.push(committed);
         assert!(

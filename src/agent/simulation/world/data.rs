@@ -3,8 +3,10 @@
 
 use std::io;
 
+use backup::BackupId;
 use base::Epoch;
-use lineage::Choice;
+use control::recovery::Recovery;
+use lineage::{Choice, Loss};
 
 use super::World;
 use crate::simulation::{
@@ -35,22 +37,46 @@ impl World {
         }
     }
 
-    /// Keeps the keys of a recovery's image: those of the snapshot file, or else those of the seed.
+    /// Keeps the keys of a restore's image.
     pub(in crate::simulation) fn take_image(
         &mut self,
         index: usize,
         choice: &Choice,
     ) -> io::Result<()> {
-        let Some(storage) = &self.storage else { return Ok(()) };
         let file = self.log.state().recovery.as_ref().and_then(|it| it.request.snapshot.as_ref());
-        let keys = if let Some(file) = file.filter(|_| choice.is_of_snapshot()) {
-            KeySpace::read(&*storage.disks[index], file.path.as_ref())?
-        } else {
-            let keys = &self.etcd().keys;
-            keys.restarted(self.nodes[index].revision.clamp(1, keys.revision), 0)
-        };
-        self.storage().images.insert(choice.lineage.epoch, keys);
+        if let Some((storage, file)) =
+            self.storage.as_mut().zip(file).filter(|_| choice.is_of_snapshot())
+        {
+            let keys = KeySpace::read(&*storage.disks[index], file.path.as_ref())?;
+            storage.images.insert(choice.lineage.epoch, keys);
+        }
         Ok(())
+    }
+
+    /// A recovered cluster has the true keys of the reported revision, and the reported loss covers
+    /// the real one (invariants 5 and 6).
+    pub(super) fn check_salvage(&mut self, recovery: &Recovery, new: Epoch) {
+        let Some(salvage) = recovery.salvage.as_ref().filter(|_| self.storage.is_some()) else {
+            return;
+        };
+        let (epoch, revision) = (self.etcd().epoch.get(), salvage.revision);
+        if !self.may_be_corrupt(BackupId { epoch, revision, at_s: 0 }) {
+            let image = &self.storage.as_ref().unwrap().images[&new];
+            let difference = self.etcd().keys.difference(revision, image);
+            assert!(
+                difference.is_none(),
+                "invariant 5: the recovered keys are wrong: {difference:?}"
+            );
+        }
+        let lost = (self.etcd().keys.revision - revision).unsigned_abs();
+        let is_covered = match salvage.remaining(recovery.chosen.as_ref().unwrap().loss) {
+            Loss::None => lost == 0,
+            Loss::AtMost { entries, .. } => lost <= entries,
+            Loss::Unknown => true,
+        };
+        assert!(is_covered, "invariant 6: {lost} revisions are lost, which is more than reported");
+        self.coverage
+            .extend((revision > salvage.log_revision).then_some("log extended by backups"));
     }
 
     /// The keys with which a recovered cluster starts.

@@ -88,6 +88,7 @@ impl World {
             }
             Entry::Recovery(RecoveryEntry::Open { lineage, .. }) => {
                 self.check_opening(state.recovery.as_ref().unwrap(), lineage);
+                self.check_salvage(state.recovery.as_ref().unwrap(), lineage.epoch);
                 let keys = self.keys_of_image(lineage.epoch).unwrap_or_default();
                 self.generations
                     .insert(lineage.epoch, Generation { keys, ..Generation::new(lineage) });
@@ -165,11 +166,13 @@ impl World {
         );
         assert!(staged.is_sorted_by(|one, next| one == next), "R23: the new members differ");
         let seen = self.nodes.iter().map(|it| it.revision.unsigned_abs()).max();
+        let imaged = recovery.image.as_ref().map_or(0, |it| it.revision.unsigned_abs());
         assert!(
-            staged.iter().all(|it| Some(it.revision_bump) > seen),
+            staged.iter().all(|it| Some(imaged + it.revision_bump) > seen),
             "R9: the revision goes back"
         );
         if recovery.request.restores() {
+            self.storage.iter_mut().for_each(|it| it.promises.restored = Some(lineage.epoch));
             return;
         }
         // An operator may recover without an unreachable voter, if the others are fenced.

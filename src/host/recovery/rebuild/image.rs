@@ -25,7 +25,7 @@ use crate::{
             import_cache, is_accepted,
             member::check_space,
             prepared,
-            seed_log::{ImageFacts, Salvager, SeedLog},
+            seed_log::{ImageFacts, Salvager, SeedLog as _, StoredLog},
         },
         scratch_member::{ScratchMember, stock::StockEtcd},
         watched_tool::RECOVERY_RESERVE,
@@ -99,7 +99,7 @@ pub(crate) async fn image(
 /// The source of an image.
 enum StoppedMember {
     /// The seed's log, converted by `etcd-node image`.
-    Log(SeedLog),
+    Log(StoredLog),
     /// A snapshot file.
     Snapshot(PathBuf),
 }
@@ -158,5 +158,5 @@ fn source(host: &Host, rebuild: &RebuildPaths, choice: &Choice) -> StoppedMember
     let mut draft = rebuild.image.clone().into_os_string();
     draft.push(PART);
     let program = Binary::InTree.resolve(&host.settings.manager);
-    StoppedMember::Log(SeedLog { program, arguments, draft: draft.into() })
+    StoppedMember::Log(StoredLog { program, arguments, draft: draft.into() })
 }

@@ -44,27 +44,35 @@ pub struct LogImage {
     pub log: SeedState,
 }
 
-/// The data directory of a stopped seed.
-#[derive(Debug, Clone)]
-pub struct SeedLog {
-    pub(super) program: PathBuf,
-    /// The arguments of `etcd-node image` that name the log.
-    pub(super) arguments: Vec<String>,
-    pub(super) draft: PathBuf,
-}
-
-impl SeedLog {
+/// The log of a stopped seed.
+#[tonic::async_trait]
+pub trait SeedLog: Sync {
     /// The file in which the image is prepared.
-    #[must_use]
-    pub fn draft(&self) -> &Path {
-        &self.draft
-    }
+    fn draft(&self) -> &Path;
 
     /// Replaces the draft with the state at the end of the log, or before the first entry that raises the revision above `until`.
     ///
     /// # Errors
     /// The log is not the one that was chosen, or the disk fails.
-    pub async fn image(&self, until: Option<i64>) -> io::Result<LogImage> {
+    async fn image(&self, until: Option<i64>) -> io::Result<LogImage>;
+}
+
+/// The log in a data directory, which `etcd-node image` reads.
+#[derive(Debug, Clone)]
+pub(super) struct StoredLog {
+    pub(super) program: PathBuf,
+    /// The arguments that name the log.
+    pub(super) arguments: Vec<String>,
+    pub(super) draft: PathBuf,
+}
+
+#[tonic::async_trait]
+impl SeedLog for StoredLog {
+    fn draft(&self) -> &Path {
+        &self.draft
+    }
+
+    async fn image(&self, until: Option<i64>) -> io::Result<LogImage> {
         let (program, mut arguments) = (self.program.clone(), self.arguments.clone());
         arguments.push(format!("--out={}", self.draft.display()));
         arguments.extend(until.map(|revision| format!("--until-revision={revision}")));
@@ -82,7 +90,7 @@ pub trait Salvager: Send + Sync {
     fn salvage<'a>(
         &'a self,
         attempt: Attempt,
-        log: &'a SeedLog,
+        log: &'a dyn SeedLog,
     ) -> BoxFuture<'a, Result<ImageFacts, BoxError>>;
 
     /// Writes the snapshot that `recipe` describes to a new file, from this host's own backups.

@@ -8,7 +8,9 @@ use host::{is_local, remote_hosts};
 use spec::ClusterSpec;
 use tokio::runtime::{Builder, Runtime};
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{BackupDirectories, ListBackupsRequest, agent_client::AgentClient};
+use wire::agentpb::{
+    BackupDirectories, BackupLocation, ListBackupsRequest, agent_client::AgentClient,
+};
 
 use super::Listing;
 use crate::{
@@ -32,11 +34,38 @@ pub(super) async fn connect(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::ask(|_| ()).is_some() {
+        return connect::require_agent(spec, agent_options).await;
+    }
     let (spec, agent_options) = (spec.clone(), agent_options.clone());
     let connected = runtime()?.spawn(async move {
         patiently(Box::pin(connect::require_agent(&spec, &agent_options))).await
     });
     connected.await.map_err(|error| Failure::failed(error.to_string()))?
+}
+
+/// A location that an agent has listed.
+pub(crate) fn read_through(
+    agent: &AgentClient<Channel>,
+    listed: &BackupLocation,
+    directories: Option<BackupDirectories>,
+    Environment { disk, .. }: &Environment,
+) -> Result<ListedLocation, Failure> {
+    let BackupLocation { host, location, .. } = listed;
+    let invalid = |error| {
+        Failure::failed(format!("cannot parse the listing of {location} on {host}: {error}"))
+    };
+    #[cfg(feature = "simulation")]
+    if let Some(files) = crate::simulation::ask(|it| it.files(listed)) {
+        let store = backup::Store::through_agent(disk.clone(), location, files);
+        return Ok(ListedLocation {
+            store,
+            inventory: serde_json::from_str(&listed.inventory).map_err(invalid)?,
+        });
+    }
+    let runtime = runtime()?.handle().clone();
+    AgentFiles::source(agent.clone(), runtime, disk.clone(), listed, directories).map_err(invalid)
 }
 
 /// Adds the agent's sources to those that this process reads itself.
@@ -56,8 +85,7 @@ pub(super) async fn extend(
     listing.has_unreadable |= agent::has_unreadable(&answer);
     let answer = answer.into_inner();
     for listed in &answer.locations {
-        let (runtime, disk) = (runtime()?.handle().clone(), environment.disk.clone());
-        match AgentFiles::source(agent.clone(), runtime, disk, listed, directories.clone()) {
+        match read_through(agent, listed, directories.clone(), environment) {
             Ok(source) => {
                 let is_here = listed.host.is_empty() || is_local(&listed.host);
                 let is_same = |own: &&mut ListedLocation| {
@@ -69,10 +97,7 @@ pub(super) async fn extend(
                     None => listing.sources.push(source),
                 }
             }
-            Err(error) => listing.problems.push(Failure::failed(format!(
-                "cannot parse the listing of {} on {}: {error}",
-                listed.location, listed.host
-            ))),
+            Err(failure) => listing.problems.push(failure),
         }
     }
     listing.problems.extend(answer.problems.into_iter().map(Failure::failed));

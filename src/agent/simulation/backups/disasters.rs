@@ -1,0 +1,85 @@
+//! The loss of a majority of the members, and of all hosts.
+
+use backup::{Catalog, ListedLocation};
+use ops::outcome::OK;
+use rand::RngExt as _;
+use tokio::time::{Duration, sleep};
+
+use super::{
+    restore::is_healthy,
+    workstation::{self, Options},
+};
+use crate::{
+    requests::Call,
+    simulation::{
+        node::Link,
+        operator::{Operator, recover_request},
+        process::bring_up,
+        schedule::{self, Fault},
+        world::{World, delay},
+    },
+};
+
+/// Two members lose their data, after the third has missed some writes.
+pub(super) async fn lose_majority(operator: &Operator, survivor: usize) {
+    let world = &operator.world;
+    if !is_healthy(&world.lock()) {
+        return;
+    }
+    world
+        .lock()
+        .note(format_args!("host {} is cut off, and will be the only one with data", survivor + 1));
+    world.lock().nodes[survivor].link = Link::Isolated;
+    delay(world, 0..25_000).await;
+    for lost in (0..operator.size).filter(|it| *it != survivor) {
+        schedule::inject(world, Fault::DiskLoss, lost);
+    }
+    bring_up(world, survivor);
+    let serves = |world: &World| world.etcd().leader.is_some();
+    if !operator.wait_until(Duration::from_secs(30), serves).await {
+        drop(operator.send(Call::Recover(recover_request())).await);
+    }
+}
+
+/// All hosts are lost at once. The operator restores the bucket's latest state onto new ones.
+pub(super) async fn rebuild(operator: &Operator) {
+    let world = &operator.world;
+    let (latest, may_be_corrupt) = {
+        let world = &mut *world.lock();
+        let Some(bucket) = world.locations().pop().filter(|it| !it.is_local()) else { return };
+        let catalog = Catalog::new(vec![ListedLocation::list(bucket).unwrap()]);
+        catalog.check_all();
+        let Some(latest) = catalog.ranges().pop().map(|it| it.last) else { return };
+        world.note("all hosts are lost");
+        (0..world.nodes.len()).for_each(|it| world.power_off(it));
+        (latest, world.may_be_corrupt(latest))
+    };
+    // The agents' last proposals may still be on their way.
+    sleep(Duration::from_millis(100)).await;
+    let lost = {
+        let world = &mut *world.lock();
+        (0..world.nodes.len()).for_each(|it| world.power_off(it));
+        world.replace_hosts()
+    };
+    schedule::start_agents(operator).await;
+    sleep(Duration::from_secs(2)).await;
+    let agent = world.lock().rng.random_range(0..operator.size);
+    let options = Options {
+        agent,
+        is_from_bucket: true,
+        revision: Some(latest.revision),
+        ..Options::default()
+    };
+    for is_dry_run in [true, false] {
+        let printed = workstation::restore(operator, Options { is_dry_run, ..options }).await;
+        assert!(printed.status == OK, "invariant 1: {latest} cannot be rebuilt: {printed:?}");
+    }
+    let world = &mut *world.lock();
+    let image = world.storage().images.values().next_back().unwrap();
+    let difference = lost[&base::Epoch::new(latest.epoch)].keys.difference(latest.revision, image);
+    assert!(
+        difference.is_none() || may_be_corrupt,
+        "invariant 5: the rebuilt {latest} is wrong: {difference:?}"
+    );
+    world.coverage.insert("rebuild from the bucket");
+}

@@ -1,0 +1,282 @@
+//! The operator's machine, which runs the real commands of the crate `ops`.
+
+use std::{io, rc::Rc, sync::Arc};
+
+use futures::future::LocalBoxFuture;
+use ops::{
+    catalog::{
+        discover::{self, BackupSource, ClusterBackups},
+        restore_point::RestorePointSelector,
+    },
+    connect::options::{AgentOptions, TlsOptions},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    prune::Pruning,
+    reporter::{Interrupt, Output, Reporter},
+    restore::RestoreRequest,
+    simulation::{Workstation, run_on},
+};
+use tokio::{
+    task::JoinHandle,
+    time::{Duration, Instant, sleep_until, timeout},
+};
+use tonic::{Streaming, transport::Channel};
+use wire::agentpb::{BackupLocation, Progress, agent_client::AgentClient, progress::Kind};
+
+use crate::simulation::{
+    connections,
+    operator::{OPERATION_MAX, Operator, SPEC_FILE},
+    other_files::OtherHostFiles,
+    process::SimulatedClock,
+    storage::settings::{BUCKET, KEY_FILE},
+    world::{SharedWorld, WORKSTATION},
+};
+
+/// The `--timeout` of `restore`.
+pub(super) const COMMAND_MAX: Duration = Duration::from_secs(120);
+
+/// The options of one command.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Options {
+    /// The host of `--agent`.
+    pub(super) agent: usize,
+    pub(super) is_from_bucket: bool,
+    pub(super) revision: Option<i64>,
+    pub(super) is_dry_run: bool,
+    /// When the operator presses Ctrl-C.
+    pub(super) interrupt: Option<Instant>,
+}
+
+/// What a command has printed.
+#[derive(Debug)]
+pub(super) struct Printed {
+    pub(super) status: u8,
+    /// The error, or the agents' last line.
+    pub(super) last: String,
+    pub(super) has_warned: bool,
+}
+
+struct Machine {
+    world: SharedWorld,
+    spec: String,
+    agent: usize,
+    channel: Channel,
+}
+
+impl Workstation for Machine {
+    fn spec(&self) -> spec::Loaded {
+        spec::parse(SPEC_FILE.as_ref(), &self.spec).unwrap()
+    }
+
+    fn agent(&self) -> Option<AgentClient<Channel>> {
+        let world = self.world.lock();
+        let answers =
+            world.agents.contains_key(&self.agent) && world.can_reach(WORKSTATION, self.agent);
+        answers.then(|| AgentClient::new(self.channel.clone()))
+    }
+
+    fn files(&self, listed: &BackupLocation) -> Arc<dyn backup::RemoteFiles> {
+        let (world, listed) = (self.world.clone(), listed.clone());
+        Arc::new(OtherHostFiles { world, from: WORKSTATION, listed })
+    }
+
+    fn objects(&self) -> Arc<dyn bucket::Objects> {
+        Arc::new(self.world.lock().storage().bucket_from(WORKSTATION))
+    }
+}
+
+/// Everything that a command needs.
+fn prepare(
+    operator: &Operator,
+    options: Options,
+) -> (Machine, Environment, BackupSource, Terminal) {
+    let (world, agent) = (operator.world.clone(), options.agent);
+    let (spec, channel) = (operator.spec_text(), connections::from_workstation(&world, agent));
+    let machine = Machine { world: world.clone(), spec, agent, channel };
+    let terminal =
+        Terminal { world, interrupt: options.interrupt, last: String::new(), has_warned: false };
+    let mut world = operator.world.lock();
+    let environment = Environment {
+        manager: "/simulated/bin/etcd-manager".into(),
+        disk: world.storage().workstation.clone(),
+        clock: Arc::new(SimulatedClock { started: world.started, ahead_s: Arc::default() }),
+        variables: Default::default(),
+        manual: Default::default(),
+        offline_key: None,
+        meter: Default::default(),
+    };
+    let agent = Some(world.nodes[agent].host.clone());
+    let source = BackupSource {
+        from: options.is_from_bucket.then(|| BUCKET.into()),
+        credentials_file: None,
+        key_file: Some(KEY_FILE.into()),
+        agent_options: AgentOptions { agent, tls: TlsOptions::default() },
+        spec_file: SPEC_FILE.into(),
+    };
+    (machine, environment, source, terminal)
+}
+
+/// Lists the backups as `backup export` does. Also returns whether that has warned of something.
+pub(super) async fn list(operator: &Operator, options: Options) -> Option<(ClusterBackups, bool)> {
+    let (machine, environment, source, mut terminal) = prepare(operator, options);
+    let listed = Box::pin(discover::list_cluster_backups(&source, &environment, &mut terminal));
+    let listed =
+        timeout(OPERATION_MAX, run_on(Rc::new(machine), listed)).await.expect("a listing ends");
+    Some((listed.ok()?, terminal.has_warned))
+}
+
+/// Runs `backup prune` beside a spec file with a shorter retention, which was never applied.
+pub(super) async fn prune(operator: &Operator, agent: usize) {
+    let (mut machine, environment, source, mut terminal) =
+        prepare(operator, Options { agent, ..Options::default() });
+    let settings = operator.world.lock().storage().settings;
+    machine.spec = machine.spec.replace(&settings.text(), &settings.keeping_nothing().text());
+    let prune = async {
+        Box::pin(Pruning::new(&source, false, &environment, &mut terminal))
+            .await?
+            .run(&mut terminal)
+            .await
+    };
+    let result = timeout(OPERATION_MAX, run_on(Rc::new(machine), Box::pin(prune))).await;
+    let is_done = result.expect("a prune ends").is_ok();
+    operator.world.lock().coverage.extend(is_done.then_some("prune beside another spec"));
+}
+
+/// Runs `etcd-manager restore --again --trust-records --confirm c`.
+pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
+    let (machine, environment, source, mut terminal) = prepare(operator, options);
+    let Options { agent, revision, is_dry_run, .. } = options;
+    terminal.line(&format!(
+        "restore through host {}, revision {revision:?}, dry run: {is_dry_run}",
+        agent + 1
+    ));
+    let request = RestoreRequest {
+        selector: RestorePointSelector { revision, ..RestorePointSelector::default() },
+        from_snapshot: None,
+        prefix: None,
+        overwrite: false,
+        skip_hash_check: false,
+        discard_v2_keys: false,
+        v2_only: false,
+        unknown_lease_ttl: None,
+        no_backup: false,
+        again: true,
+        trust_records: true,
+        skip_space_check: false,
+        allow_weaker_auth: false,
+        dry_run: is_dry_run,
+        confirm: Some("c".to_owned()),
+        confirm_lost: false,
+        ssh: Default::default(),
+        timeout: COMMAND_MAX,
+        output: Output::Text,
+        source,
+    };
+    let restore = Box::pin(ops::restore::restore(&request, &environment, &mut terminal));
+    let result = timeout(OPERATION_MAX, run_on(Rc::new(machine), restore)).await;
+    let result = result.expect("R19: a restore never ends");
+    let status = ops::audit::exit_status(&result);
+    let last = result.err().map_or_else(|| terminal.last.clone(), |it| it.text);
+    terminal.line(&format!("exit status {status}: {last}"));
+    Printed { status, last, has_warned: terminal.has_warned }
+}
+
+/// Adds the output to the trace. It has no input.
+struct Terminal {
+    world: SharedWorld,
+    interrupt: Option<Instant>,
+    last: String,
+    has_warned: bool,
+}
+
+impl Reporter for Terminal {
+    fn line(&mut self, text: &str) {
+        self.world.lock().note(format_args!("workstation: {text}"));
+    }
+
+    fn error(&mut self, text: &str) {
+        self.line(text);
+    }
+
+    fn warning(&mut self, text: &str) {
+        self.has_warned = true;
+        self.line(&format!("warning: {text}"));
+    }
+
+    fn is_verbose(&self) -> bool {
+        false
+    }
+
+    fn can_ask(&self) -> bool {
+        false
+    }
+
+    fn assumes_yes(&self) -> bool {
+        false
+    }
+
+    fn confirm(&mut self, _: &str) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    fn confirm_name(
+        &mut self,
+        cluster: &str,
+        given: Option<&String>,
+        _: &str,
+    ) -> Result<(), Failure> {
+        assert_eq!(Some(cluster), given.map(String::as_str));
+        Ok(())
+    }
+
+    fn read_line(&mut self) -> JoinHandle<io::Result<Option<String>>> {
+        unreachable!("a command asks only at a terminal")
+    }
+
+    fn interrupt(&self) -> io::Result<Interrupt> {
+        Ok(match self.interrupt {
+            Some(at) => Box::pin(sleep_until(at)),
+            None => Box::pin(std::future::pending()),
+        })
+    }
+
+    fn start_progress(&mut self, _: Output) {}
+
+    fn is_json(&self) -> bool {
+        false
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn step(&mut self, _: String) {}
+
+    fn update(&mut self, _: &dyn Fn() -> String) {}
+
+    fn aside(&mut self, text: &str) {
+        self.line(text);
+    }
+
+    fn clear(&mut self) {}
+
+    fn follow_with_message<'a>(
+        &'a mut self,
+        _: &'a str,
+        mut lines: Streaming<Progress>,
+        _: Output,
+    ) -> LocalBoxFuture<'a, Result<Outcome, Failure>> {
+        Box::pin(async move {
+            while let Ok(Some(line)) = lines.message().await {
+                if line.kind() == Kind::End {
+                    self.last.clone_from(&line.text);
+                    return Ok(Outcome::Verdict(line.outcome()));
+                }
+            }
+            Err(Failure::failed(LOST))
+        })
+    }
+}
+
+/// The error of a command that cannot know the result.
+pub(super) const LOST: &str = "lost contact with the agent";
