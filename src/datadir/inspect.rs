@@ -63,7 +63,7 @@ pub fn inspect(
     let _locks = lock(&**disk, &layout)?;
     let kind = kind(&**disk, &layout)?;
     let needs_snap_files = !stock::ignores_snap_files(&**disk, &layout.guard);
-    let found = log::examine(disk, &layout.wal, &layout.snap, needs_snap_files);
+    let found = log::examine(disk, &layout.wal, &layout.snap, kind, needs_snap_files);
     let (backend, facts) = match kind {
         Kind::GoEtcd => store::inspect_bolt(&**disk, &layout.guard),
         _ => store::inspect_redb(&**disk, &layout.store),

@@ -14,7 +14,9 @@ use wal::{
 
 use wire::raftpb::{Snapshot, SnapshotMetadata};
 
-use super::report::{HardState, Integrity, Log, OtherFile, Position, Segment, SnapFile, Snapshots};
+use super::report::{
+    HardState, Integrity, Kind, Log, OtherFile, Position, Segment, SnapFile, Snapshots,
+};
 
 /// The results for the WAL and the snapshots.
 #[derive(Debug)]
@@ -32,6 +34,7 @@ pub(super) fn examine(
     disk: &Arc<dyn Disk>,
     wal_dir: &Path,
     snap_dir: &Path,
+    kind: Kind,
     needs_snap_files: bool,
 ) -> LogFindings {
     let examined = wal::examine(&**disk, wal_dir);
@@ -45,7 +48,13 @@ pub(super) fn examine(
         Ok(reports) => {
             let files: Vec<SnapFile> =
                 reports.iter().map(|one| snap_file(one, is_marked(one.term, one.index))).collect();
-            let integrity = files
+            // etcd 3.3 marks the log first and writes the file in place, so a kill can leave it
+            // empty. It then starts from the previous one.
+            let is_unwritten = kind == Kind::GoEtcd
+                && reports.last().is_some_and(|it| {
+                    it.bytes == 0 && matches!(it.content, Err(SnapFault::Corrupt(_)))
+                });
+            let integrity = files[..files.len() - usize::from(is_unwritten)]
                 .iter()
                 .filter(|file| file.marked)
                 .map(|file| &file.integrity)

@@ -174,6 +174,19 @@ async fn etcd_3_7_needs_no_snap_files() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_snap_file_that_etcd_3_3_had_only_created_is_no_damage() -> Result<()> {
+    let (old, _, revision) = killed(Kind::Real33).await?;
+    let node = &old.nodes[0];
+    let files = fs::read_dir(node.data_dir().join("member/snap"))?.flatten().map(|it| it.path());
+    let newest = files.filter(|path| path.extension().is_some_and(|it| it == "snap")).max();
+    fs::OpenOptions::new().write(true).open(newest.context("a snapshot")?)?.set_len(0)?;
+    let report = inspect(&node.data_dir())?;
+    ensure!(report["verdict"] == "intact" && report["start"].is_object(), "{report:#}");
+    assert_eq!(image(node, &node.root().join("image.db"))?["revision"], revision);
+    Ok(())
+}
+
 /// etcd 3.3 saves a change of permissions without its index, so the image applies it again.
 #[tokio::test]
 async fn writes_after_a_repeated_change_of_permissions_are_kept() -> Result<()> {
