@@ -9,6 +9,9 @@ use std::{
 use base::{Clock as _, SystemClock, shown_transfer};
 use parking_lot::Mutex;
 
+/// The rate and the remaining time are not shown after this long without progress.
+const FORECAST_AGE_MAX: Duration = Duration::from_secs(10);
+
 /// The progress of the current pass. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Meter {
@@ -22,8 +25,17 @@ struct Pass {
     bytes: u64,
     total: u64,
     started: Instant,
-    /// The time until the last bytes arrived. The text therefore changes only with progress.
+    /// The time until the last bytes arrived. The text therefore stops changing in a stall.
     elapsed: Duration,
+}
+
+impl Pass {
+    fn describe(self, now: Instant) -> Option<String> {
+        let Self { name, bytes, total, started, elapsed } = self;
+        let has_stalled = now.saturating_duration_since(started) > elapsed + FORECAST_AGE_MAX;
+        let elapsed = if has_stalled { Duration::ZERO } else { elapsed };
+        (bytes < total).then(|| format!("{name}: {}", shown_transfer(bytes, total, elapsed)))
+    }
 }
 
 impl Meter {
@@ -61,8 +73,7 @@ impl Meter {
         if let Some(notice) = &*self.notice.lock() {
             return Some(notice.clone());
         }
-        let Pass { name, bytes, total, elapsed, .. } = (*self.pass.lock())?;
-        (bytes < total).then(|| format!("{name}: {}", shown_transfer(bytes, total, elapsed)))
+        (*self.pass.lock())?.describe(SystemClock.now())
     }
 
     /// Starts a pass that counts the bytes of `from`.
@@ -77,5 +88,19 @@ pub(crate) struct Metered<R>(R, Meter);
 impl<R: Read> Read for Metered<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).inspect(|count| self.1.add(*count as u64))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stalled_pass_has_no_forecast() {
+        let (started, elapsed) = (SystemClock.now(), Duration::from_secs(2));
+        let pass = Pass { name: "reading", bytes: 200, total: 1000, started, elapsed };
+        let at = |seconds| pass.describe(started + Duration::from_secs(seconds)).unwrap();
+        assert_eq!(at(3), "reading: 200 B of 1000 B, 100 B/s, 8 s left");
+        assert_eq!(at(13), "reading: 200 B of 1000 B");
     }
 }
