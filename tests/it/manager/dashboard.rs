@@ -307,7 +307,9 @@ fn soak_older_agents_only_lack_charts() -> Result<()> {
     drop(page);
 
     hosts.exchange(15, Build::This)?;
-    let mut page = open_on_workstation(&hosts)?;
+    // The spec would lead to any agent.
+    let (spec, options) = (hosts.spec(), hosts.with_certificate(&["--agent", &hosts.host(15)]));
+    let mut page = joined(hosts.network.on(OPERATOR, move || Page::open(&spec, &options)))?;
     page.shows(1, &format!("figure:nth-child(1) {NUMBER}"))?;
     page.shows(1, "#load:not(.stale) .notice:has-text('10.0.34.16'):has-text('10.0.34.17')")?;
     page.check("mixed-agents")
