@@ -29,7 +29,7 @@ pub struct HashPoll {
 #[derive(Debug)]
 pub struct Voter {
     pub client: Client,
-    /// Set if the URL may lead through a balancer.
+    /// Set if another member may answer at the URL: behind a balancer, or after a replacement.
     pub id: Option<MemberId>,
 }
 
@@ -53,6 +53,15 @@ pub struct Confirmation {
 }
 
 impl HashPoll {
+    /// Accepts only this member's answers as those of `node`. The hash of a successor says nothing
+    /// about a snapshot that its predecessor has sent.
+    #[must_use]
+    pub fn with_member(mut self, node: &str, id: MemberId) -> Self {
+        let named = self.voters.iter_mut().filter(|it| it.0 == node);
+        named.flat_map(|it| &mut it.1).for_each(|voter| voter.id = Some(id));
+        self
+    }
+
     pub async fn compare(&self, scope: Scope<'_>) -> Comparison {
         self.ask(scope).await.0
     }

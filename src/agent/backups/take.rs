@@ -166,6 +166,7 @@ async fn receive(
 ) -> Result<Manifest, BackupError> {
     let cluster = &dirs.cluster;
     let client = client(cluster, launch)?;
+    let sender = Box::pin(client.status()).await.map_err(BackupError::member)?.member;
     dirs.create_scratch().await?;
     let at_s = cluster.now_ms() / 1000;
     let (started, mut reported) = (Instant::now(), Duration::ZERO);
@@ -187,7 +188,8 @@ async fn receive(
     progress.waiting(format!("checking the snapshot from {node}"));
     let read = dirs.work_on(&dirs.scratch, bytes, move || read_snapshot(&*disk, &file)).await;
     let read = read.map_err(|error| error.context("cannot read the received snapshot"))?;
-    let (draft, confirmation) = describe((node, &client), at_s, read, || voters(cluster)).await;
+    let poll = || async move { voters(cluster).await.with_member(node, sender) };
+    let (draft, confirmation) = describe((node, &client), at_s, read, poll).await;
     if confirmation.comparison.verdict.has_disagreement() {
         cluster.comparison.is_requested.store(true, Ordering::Relaxed);
     }
