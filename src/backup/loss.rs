@@ -156,6 +156,9 @@ impl ListedLocation {
     }
 }
 
+/// The number of earlier moments at which the rules are evaluated too.
+const MOMENTS_MAX: usize = 4;
+
 /// The files that the rules may have deleted at any moment since `earlier`. `all` has the files of
 /// both listings.
 fn possibly_pruned(
@@ -180,6 +183,13 @@ fn possibly_pruned(
             rules.keep.max_bytes.map(|it| it.saturating_sub(largest.unwrap_or(0)));
         for files in [all, &before_deltas, &before_verification] {
             pruned.extend(expiring(files, &rules, now_s));
+        }
+        // Deltas expire when the next kept backup reaches the age of `keep-deltas`. A moment later,
+        // that backup may no longer be kept, and the rules would spare them again.
+        let aged = all.backups.iter().map(|it| it.id.at_s + rules.keep.deltas.as_secs());
+        let aged = BTreeSet::from_iter(aged.filter(|it| *it < now_s));
+        for at_s in aged.into_iter().rev().take(MOMENTS_MAX) {
+            pruned.extend(expiring(all, &rules, at_s));
         }
     }
     pruned
@@ -258,6 +268,25 @@ mod tests {
         inventory.backups[0] = new;
         assert!(inventory.deltas.len() < earlier.deltas.len());
         assert_eq!(ListedLocation { store, inventory }.lost_since(&earlier, &[rules], 100), None);
+    }
+
+    #[test]
+    fn deltas_that_expired_before_their_successors_base_are_no_loss() {
+        let (store, listed) = listed();
+        let id = |(epoch, revision, at_s)| crate::BackupId { epoch, revision, at_s };
+        let backups = [(2, 140, 96), (2, 100, 33), (1, 1, 2)].map(|state| {
+            let mut backup = crate::Backup { id: id(state), ..listed.backups[0].clone() };
+            backup.manifest.as_mut().unwrap().id = backup.id;
+            backup
+        });
+        let deltas = [(1, (1, 22, 20)), (100, (2, 140, 90))]
+            .map(|(after, end)| (crate::DeltaId { end: id(end), after, is_encrypted: false }, 1));
+        let earlier = Inventory { backups: backups.into(), deltas: deltas.into(), ..listed };
+        let rules = [rules("keep-last = 1\nkeep-deltas = '92s'")];
+        let pruned = expiring(&earlier, &rules[0], 126);
+        assert!(!pruned.is_subset(&expiring(&earlier, &rules[0], 186)));
+        let inventory = earlier.without(|it| pruned.contains(&it));
+        assert_eq!(ListedLocation { store, inventory }.lost_since(&earlier, &rules, 186), None);
     }
 
     #[test]
