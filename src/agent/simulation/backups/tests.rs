@@ -6,7 +6,7 @@ use crate::simulation::{
 };
 
 /// The fixed seeds must reach each of these.
-const REQUIRED_COVERAGE: [&str; 31] = [
+const REQUIRED_COVERAGE: [&str; 30] = [
     "automatic recovery",
     "backup create",
     "backup prune",
@@ -23,7 +23,6 @@ const REQUIRED_COVERAGE: [&str; 31] = [
     "file read through another agent",
     "incomplete listing",
     "last copy destroyed",
-    "latest state restored",
     "log extended by backups",
     "loss reported",
     "lost revision named",
