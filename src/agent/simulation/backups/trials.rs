@@ -52,6 +52,13 @@ async fn latest(operator: &Operator) -> (backup::BackupId, Options) {
 /// A restore succeeds, although a colleague tries one at the same time.
 async fn restore_beside_dry_run(operator: &Operator) {
     let (state, options) = latest(operator).await;
+    // A restore beside it would hide the effects of a dry run.
+    let printed = checked(operator, Some(state), Options { is_dry_run: true, ..options }).await;
+    assert!(
+        printed.status == OK || operator.world.lock().may_be_corrupt(state),
+        "invariant 8: a dry run fails without a fault: {printed:?}"
+    );
+    let (state, options) = latest(operator).await;
     let dry_run = async {
         delay(&operator.world, 0..3000).await;
         let revision = Some(state.revision);
