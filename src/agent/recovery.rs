@@ -75,8 +75,8 @@ pub(crate) async fn evidence(
     request: &EvidenceRequest,
 ) -> Result<EvidenceResponse, Status> {
     let confirmed = request.confirm_lost.as_slice();
-    let spec = cluster.spec().map_err(precondition)?;
-    let spec = spec.ok_or_else(|| Status::failed_precondition("no spec has been applied yet"))?;
+    let spec = applied_spec(cluster)?;
+    announced_agents(cluster).await;
     let preview = preview::ask_all_hosts(cluster, &spec).await;
     let preview = preview.map_err(precondition)?.with_trusted_records(request.trust_records);
     if let Some(unknown) = unknown_host(&spec, &preview.request, confirmed) {
@@ -184,6 +184,18 @@ fn has_majority(cluster: &AgentContext) -> bool {
     matches!(cluster.control.leadership(), Leadership::Own(_) | Leadership::Other(_))
 }
 
+fn applied_spec(cluster: &AgentContext) -> Result<Arc<ClusterSpec>, Status> {
+    let spec = cluster.spec().map_err(precondition)?;
+    spec.ok_or_else(|| Status::failed_precondition("no spec has been applied yet"))
+}
+
+/// An agent that has just joined, as after `control recover`, counts as the oldest version until it
+/// has announced its own.
+async fn announced_agents(cluster: &AgentContext) -> control::GroupRecord {
+    drop(cluster.control.all_understand(PREPARE_VERSION).await);
+    cluster.control.state().group.clone()
+}
+
 async fn restore_refusal(cluster: &AgentContext, view: &View) -> Option<String> {
     let known = cluster.control.all_understand(restore::entry_version(true)).await;
     known.err().map(|error| error.to_string()).or_else(|| restore::refusal(view))
@@ -265,7 +277,7 @@ async fn carry_out(
     }
     cluster.admit(Operation::Rescue)?;
     let spec = cluster.spec().map_err(RecoveryError::Spec)?.ok_or(RecoveryError::NoSpec)?;
-    let mut agents = cluster.control.state().group.clone();
+    let mut agents = announced_agents(cluster).await;
     agents.agents.retain(|_, agent| !request.confirm_lost.contains(&agent.host));
     if !agents.understands(restore::entry_version(request.restores)) {
         return Err(RecoveryError::OldAgents);
