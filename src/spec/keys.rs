@@ -358,7 +358,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Backup, "delta-every", 9, Kind::Duration, "`\"10s\"`",
         "How often new changes are written to the backup directories."),
     key(Table::Backup, "verify", 9, Kind::Switch, "`true`",
-        "Whether to verify each backup with a test restore: an isolated member is started from it and must serve the state that the cluster had. This needs space for four copies in `scratch`, and about as much work as starting a node."),
+        "Whether to verify each backup with a test restore: an isolated member is started from it and must serve the state that the cluster had. This needs space for up to three copies in `scratch`, and about as much work as starting a node."),
     key(Table::Backup, "scratch", 9, Kind::Path, "`scratch` in the first usable directory of `to`; with `key-file`, `DIR/backup-scratch`",
         "Directory for uncompressed snapshots and test restores. Preferably not on the disk that holds etcd's data."),
     key(Table::Backup, "max-bytes-per-second", 9, BACKUP_RATE, "no limit",

@@ -27,6 +27,23 @@ fn kept(candidates: Vec<Candidate>, rules: &Retention, now_s: u64) -> Vec<i64> {
 }
 
 #[test]
+fn the_example_in_the_manual_has_these_verdicts() {
+    let nightly = (3..=16).map(|day| Candidate {
+        id: format!("202703{day:02}T030000Z-e1-r{}", 1000 + 100 * day).parse().unwrap(),
+        bytes: 10,
+        is_verified: true,
+        manual: day == 11,
+    });
+    let nightly = Vec::from_iter(nightly);
+    let now_s = nightly[13].id.at_s + HOUR;
+    let rules = Retention { last: 2, hourly: 0, daily: 4, weekly: 3, monthly: 0, ..RULES };
+    let backups = evaluate_all(nightly, &rules, now_s);
+    let evaluated = Evaluated { backups, damaged: Vec::new(), deltas: Vec::new() };
+    let lines = Vec::from_iter(evaluated.lines().map(|(_, line)| line)).join("\n");
+    assert!(include_str!("../../../docs/backups/retention.md").contains(&lines), "{lines}");
+}
+
+#[test]
 fn only_max_age_prunes_a_pinned_backup_and_it_keeps_no_deltas() {
     let history = crate::fixture::history(&vec![vec![(1, 0, false)]; 9]);
     let (store, mut old) = crate::fixture::recorded(&disk::sim::SimDisk::new(), &history, 2, 2);
