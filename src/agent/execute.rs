@@ -11,7 +11,7 @@ mod restart;
 
 use std::{sync::Arc, time::Duration};
 
-use control::{ControlError, ControlState, Entry, HookCall, Task};
+use control::{ControlError, ControlState, Entry, HookCall, Task, recovery::Phase};
 use host::{
     CONVERSION_MAX, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, MemberState, hook_of,
     run_hook,
@@ -50,6 +50,9 @@ const TASK_MARGIN: Duration = Duration::from_secs(20);
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// The same limit during a restore, which has stopped all nodes and can be repeated.
 pub(crate) const RESTORE_SILENCE_MAX: Duration = Duration::from_secs(25);
+/// The same limit once the new generation is committed. The other nodes start without that host,
+/// and its task is repeated when it answers.
+const OPENED_SILENCE_MAX: Duration = Duration::from_secs(3);
 const SILENCE_PAUSE: Duration = Duration::from_secs(5);
 /// Time limit for copying a node's data to another file system.
 const MOVE_DATA_MAX: Duration = Duration::from_secs(6 * 60 * 60);
@@ -161,8 +164,11 @@ impl Step<'_> {
         let mut states = self.cluster.control.watch();
         // The reconcile loop is blocked until the task ends.
         self.cluster.extend_round(limit);
-        let is_restoring = ordered.recovery.as_ref().is_some_and(|it| it.request.restores());
-        let silence = if is_restoring { RESTORE_SILENCE_MAX } else { SILENCE_MAX };
+        let silence = match &ordered.recovery {
+            Some(recovery) if recovery.phase == Phase::Opened => OPENED_SILENCE_MAX,
+            Some(recovery) if recovery.request.restores() => RESTORE_SILENCE_MAX,
+            _ => SILENCE_MAX,
+        };
         let abandoned = tokio::select! {
             biased;
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
@@ -190,7 +196,7 @@ impl Step<'_> {
     async fn silence_of(&self, host: &str, limit: Duration) {
         let mut heard = Instant::now();
         while heard.elapsed() < limit {
-            tokio::time::sleep(SILENCE_PAUSE).await;
+            tokio::time::sleep(SILENCE_PAUSE.min(limit / 3)).await;
             let is_own = host == self.cluster.host.name().unwrap_or_default();
             if is_own || self.cluster.handshake_host(host, self.spec).await.is_some() {
                 heard = Instant::now();

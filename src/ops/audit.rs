@@ -51,6 +51,11 @@ impl<'a> Audited<'a> {
         audited
     }
 
+    /// Reports the result to this agent, because the first one may be lost.
+    pub(crate) fn continue_with(&mut self, agent: AgentClient<Channel>) {
+        self.agent = Some(Box::new(agent));
+    }
+
     /// Records the result. `summary` must not be an error message, because those can quote secrets.
     pub async fn end(mut self, exit_status: u8, summary: &str, reporter: &mut dyn Reporter) {
         let outcome = match exit_status {

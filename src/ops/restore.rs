@@ -5,6 +5,7 @@ mod announce;
 pub(crate) mod destination;
 pub(crate) mod driver;
 mod epoch;
+mod handover;
 mod isolation;
 mod on_host;
 pub(crate) mod prefix;

@@ -23,7 +23,7 @@ use crate::{
         members::{clear_stale_leaders, members, quorum, several_builds},
         notes::notes,
         problems,
-        recovery::loss_warning,
+        recovery::{abort_warning, loss_warning},
         situation::Situation,
         space::{mark_full_quota, space_warnings},
         unmanaged, warnings, zones,
@@ -108,6 +108,7 @@ fn find_warnings(
     found.extend(verdict.problems);
     found.extend(cluster.blocked_client_ports.clone());
     found.extend(loss_warning(state, now_ms));
+    found.extend(abort_warning(state, now_ms));
     found.extend(accounts::warning(cluster));
     found.extend(warnings::of_setup(cluster));
     found.extend(add_backups(report, facts, cluster));

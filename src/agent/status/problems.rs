@@ -103,7 +103,12 @@ fn joined(first: &Problem, second: &Problem) -> Option<String> {
 fn sort(problems: &mut [Problem]) {
     // These warnings outlast their cause, and must not hide a new one in a single line.
     let is_past = |it: &Problem| {
-        matches!(it.code, ProblemCode::PossibleDataLoss | ProblemCode::MemberRestarted)
+        matches!(
+            it.code,
+            ProblemCode::PossibleDataLoss
+                | ProblemCode::RestoreAborted
+                | ProblemCode::MemberRestarted
+        )
     };
     problems.sort_by_key(|it| {
         // A diagnosed failure comes before the members that may only suffer from it.

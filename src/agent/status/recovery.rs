@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use control::ControlState;
+use control::{ControlState, recovery::Phase};
 use host::problem::{Problem, ProblemCode};
 use lineage::Loss;
 use plan::Observation;
@@ -18,6 +18,8 @@ use crate::{
 
 /// How long `status` warns about a recovery's possible data loss.
 const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
+/// How long it warns about an aborted restore.
+const ABORT_SHOWN_MS: u64 = 60 * 60 * 1000;
 
 /// A note about a recovery that is in progress or needed.
 pub(super) fn recovery_note(
@@ -80,6 +82,19 @@ pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<Problem>
     let text = format!("recovery {id} finished at {at}; {loss}");
     let remedy = format!("this warning clears after 24 hours. See `etcd-manager report {id}`");
     Some(Problem::of_cluster(ProblemCode::PossibleDataLoss, text).advising(remedy))
+}
+
+/// A warning if the last restore was aborted recently. Its command may have ended before that.
+pub(super) fn abort_warning(state: &ControlState, now_ms: u64) -> Option<Problem> {
+    let last = state.recoveries.last().filter(|_| state.recovery.is_none());
+    let last = last.filter(|it| it.request.restores() && it.phase == Phase::Aborted)?;
+    last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < ABORT_SHOWN_MS)?;
+    let (id, cause) = (last.id, &last.timeline.last()?.text);
+    let text = format!("restore {id} has not replaced the data ({cause})");
+    let remedy = format!(
+        "repeat the restore if you still need it; otherwise this warning clears after an hour. See `etcd-manager report {id}`"
+    );
+    Some(Problem::of_cluster(ProblemCode::RestoreAborted, text).advising(remedy))
 }
 
 /// `None` if it is certain that nothing was lost.

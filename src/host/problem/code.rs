@@ -91,6 +91,7 @@ codes! {
     UnsoundVersion = "unsound-version", Warning, Cluster;
     VersionFault = "version-fault", Warning, Cluster;
     PossibleDataLoss = "possible-data-loss", Warning, Cluster;
+    RestoreAborted = "restore-aborted", Warning, Cluster;
     AutoRecoveryUnavailable = "auto-recovery-unavailable", Warning, Cluster;
     AuthenticationOff = "authentication-off", Warning, Cluster;
     ClientsConfined = "clients-confined", Warning, Cluster;

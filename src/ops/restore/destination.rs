@@ -6,7 +6,7 @@ use std::time::Duration;
 use control::recovery::Recovery;
 use host::{remote_hosts, serde_name};
 use spec::{
-    Binary, ClusterSpec, Loaded,
+    Loaded,
     accounts::Login,
     edit::{Edit, edit_accounts},
 };
@@ -15,7 +15,11 @@ use wire::agentpb::{
     ApplyRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
 };
 
-use super::{presence, warnings};
+use super::{
+    admission::{Earlier, check_agents},
+    handover::Handover,
+    presence, warnings,
+};
 use crate::{
     catalog::discover::is_workstation,
     connect::{self, offline, options::AgentOptions},
@@ -26,8 +30,6 @@ use crate::{
     reporter::{Interrupt, Output, Reporter},
 };
 
-/// The first control entry version whose agents restore stock etcd.
-const STOCK_VERSION: u32 = 14;
 const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
 
 #[derive(Clone, Copy)]
@@ -39,6 +41,12 @@ pub(crate) struct Destination<'a> {
     pub(crate) timeout: Duration,
     pub(crate) output: Output,
     pub(crate) environment: &'a Environment,
+}
+
+enum Followed {
+    Ended(Outcome),
+    /// The restore continues, or has ended, without the agent that the command asked.
+    Elsewhere(Box<Earlier>),
 }
 
 impl Destination<'_> {
@@ -198,17 +206,26 @@ impl Destination<'_> {
         if restore.ended_ms.is_some() {
             return Ok(Outcome::Done);
         }
+        self.replay(agent, restore.id, reporter).await
+    }
+
+    /// Prints a restore's progress from its start, and its result.
+    async fn replay(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        id: u64,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Outcome, Failure> {
         let interrupted = "interrupted; the restore continues. Run the same command to follow it";
         let timeout_ms = base::millis(self.timeout);
-        let request =
-            RecoverRequest { follow: restore.id, timeout_ms, ..RecoverRequest::default() };
+        let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
         let lines = agent.recover(request).await?.into_inner();
         reporter.follow_with_message(interrupted, lines, self.output).await
     }
 
     /// Asks the agents to restore the snapshot that `request` names, and follows their progress.
     /// `interrupt` must have listened since the caller's last step, because a new listener misses
-    /// earlier signals.
+    /// earlier signals. If `agent` is lost once the restore is recorded, another one replaces it.
     pub(super) async fn restore(
         &self,
         agent: &mut AgentClient<Channel>,
@@ -219,24 +236,40 @@ impl Destination<'_> {
         let (id, timeout_ms) = (request.restore_id, base::millis(self.timeout));
         let request = RecoverRequest { restores: true, timeout_ms, ..request };
         let interrupted = "interrupted. This cancels the restore, unless it was already stopping the nodes. In that case it continues, and `etcd-manager report` shows it";
-        // The agent may search for a leader before it responds.
-        let response = tokio::select! {
-            biased;
-            () = &mut interrupt => return Err(Failure::new(HELD, interrupted)),
-            response = agent.recover(request) => response,
-        };
-        let done = match response {
-            Ok(lines) => {
-                let following =
-                    reporter.follow_with_message(interrupted, lines.into_inner(), self.output);
-                tokio::select! {
-                    biased;
-                    done = following => done,
-                    () = &mut interrupt => Err(Failure::new(HELD, interrupted)),
-                    never = Box::pin(presence::report(agent, id)) => match never {},
+        let cluster = (&self.loaded.spec, self.agent_options);
+        let followed = async {
+            let handover = Handover::new(cluster, agent, request.snapshot.clone()).await;
+            // The agent may search for a leader before it responds.
+            let lines = agent.recover(request).await?.into_inner();
+            let silence = Box::pin(handover.after_silence(agent.clone()));
+            let done = tokio::select! {
+                biased;
+                done = reporter.follow_with_message(interrupted, lines, self.output) => done,
+                found = silence => return Ok(Followed::Elsewhere(Box::new(found))),
+                never = Box::pin(presence::report(agent, id)) => match never {},
+            };
+            match done {
+                Ok(outcome) => Ok(Followed::Ended(outcome)),
+                Err(lost) => {
+                    handover.search().await.map(|it| Followed::Elsewhere(Box::new(it))).ok_or(lost)
                 }
             }
-            Err(status) => Err(status.into()),
+        };
+        let followed = tokio::select! {
+            biased;
+            followed = Box::pin(followed) => followed,
+            () = &mut interrupt => Err(Failure::new(HELD, interrupted)),
+        };
+        let done = match followed? {
+            Followed::Ended(outcome) => Ok(outcome),
+            Followed::Elsewhere(found) => {
+                let Earlier { agent: other, restore: Recovery { id, .. } } = *found;
+                *agent = other;
+                reporter.error(&format!(
+                    "lost contact with the agent; following restore {id} from its start on a new connection"
+                ));
+                Box::pin(self.replay(agent, id, reporter)).await
+            }
         };
         // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
         if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
@@ -259,26 +292,4 @@ fn without_password_users(loaded: &Loaded) -> Result<Loaded, Failure> {
     let edits =
         Vec::from_iter(users.map(|(name, _)| ("user", Edit::Remove { name: name.clone() })));
     edit_accounts(loaded, &edits).map_err(|error| Failure::failed(error.to_string()))
-}
-
-/// Refuses to create a cluster of stock etcd on an agent that would open it to clients while it is
-/// still empty.
-pub(super) async fn check_agents(
-    agent: &mut AgentClient<Channel>,
-    spec: &ClusterSpec,
-) -> Result<(), Failure> {
-    if spec.nodes.iter().all(|node| node.binary == Binary::InTree) {
-        return Ok(());
-    }
-    let status = connect::status(agent).await?;
-    let old = status.hosts.iter().filter(|host| (1..STOCK_VERSION).contains(&host.entry_version));
-    let old: Vec<&str> = old.map(|host| host.host.as_str()).collect();
-    if old.is_empty() {
-        return Ok(());
-    }
-    let text = format!(
-        "nothing was changed: the agent on {} is too old to restore stock etcd; upgrade it first",
-        old.join(", ")
-    );
-    Err(Failure::new(REFUSED, text))
 }

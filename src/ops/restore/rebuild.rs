@@ -29,7 +29,7 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "nothing was changed: no rebuild is pending. If it has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-old-hosts-gone\nTo copy another cluster into this one, pass its backups to --from, without --confirm-old-hosts-gone (docs/backups/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
+        "nothing was changed: no rebuild is pending. If an earlier restore or rebuild has finished, check `etcd-manager status`\nTo restore this cluster, omit --ssh and --confirm-old-hosts-gone\nTo copy another cluster into this one, pass its backups to --from, without --confirm-old-hosts-gone (docs/backups/staging.md)\nTo rebuild a lost cluster, run `etcd-manager init NAME HOST... --from URL --offline-key FILE`"
     )]
     NotPending,
     #[error(

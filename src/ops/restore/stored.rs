@@ -146,6 +146,9 @@ impl<'a> Source for Stored<'a> {
         agent: &mut AgentClient<Channel>,
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
+        if let Some(audited) = &mut self.audited {
+            audited.continue_with(agent.clone());
+        }
         self.target.finish(agent, reporter).await
     }
 }

@@ -1,7 +1,10 @@
 //! Restores that are prepared while the cluster serves: their traffic, their failures, and slow links.
 #![expect(clippy::disallowed_methods, reason = "simulates an operator's file and a link failure")]
 
-use std::{fs, thread, time::Duration};
+use std::{
+    fs, thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
 use nix::{
@@ -11,10 +14,15 @@ use nix::{
 
 use super::SOON;
 use crate::harness::{
+    ctl::Said,
     hosts::{Build, Hosts, OPERATOR, Profile, joined},
     manager::processes_of,
     oracle::Kind,
-    phrases::restore::{BEING_PREPARED, BUILT_AGAIN, COMMAND_LOST, PREPARING},
+    phrases::recovery::SWITCHED,
+    phrases::restore::{
+        ABORTED_CODE, BEING_PREPARED, BUILT_AGAIN, COMMAND_LOST, NEW_CONNECTION, NODE_FENCED,
+        PREPARING, SNAPSHOT_HOST_LOST,
+    },
     release::Release,
     safety::ensure_safety,
     switch::{Link, Switch},
@@ -138,6 +146,44 @@ fn soak_a_failed_preparation_leaves_etcd_node_untouched_r23() -> Result<()> {
 #[test]
 fn soak_a_failed_preparation_leaves_stock_etcd_untouched_r23() -> Result<()> {
     fails_cleanly_and_then_restores(Kind::Real37)
+}
+
+/// Runs a restore, and cuts the link of the command's own agent once the leader agent logs `step`.
+fn restore_despite_cut(hosts: &Hosts, revision: &str, step: &str) -> Result<Said> {
+    let leader = hosts.leader()?;
+    let count = || hosts.log_of(leader).matches(step).count();
+    let before = count();
+    let restoring = hosts.run_in_background(&["restore", "--yes", "--revision", revision]);
+    let deadline = Instant::now() + 2 * SOON;
+    // The steps follow each other within milliseconds.
+    while count() == before && Instant::now() < deadline {
+        thread::sleep(Duration::from_millis(2));
+    }
+    hosts.network.cut(15)?;
+    let output = joined(restoring);
+    hosts.network.heal(15)?;
+    output
+}
+
+#[test]
+fn soak_the_command_reports_the_result_of_a_restore_whose_agent_is_lost() -> Result<()> {
+    let mut hosts = Hosts::with_auth(Profile::of(Kind::Ours))?;
+    let (switch, revision) = (hosts.network.switch()?, fill(&hosts)?);
+    for from in [15, 16, 17] {
+        switch.one_way(&[from], &hosts.numbers, Link::new(20, 1000));
+    }
+    let is_warned = || Ok::<_, anyhow::Error>(hosts.run(&["status"])?.out.contains(ABORTED_CODE));
+
+    let aborted = restore_despite_cut(&hosts, &revision, NODE_FENCED)?;
+    ensure!(aborted.code == 1 && aborted.err.contains(NEW_CONNECTION), "{aborted:?}");
+    ensure!(aborted.err.contains(SNAPSHOT_HOST_LOST) && is_warned()?, "{aborted:?}");
+    hosts.await_converged(15)?;
+    check_keys(&hosts, false)?;
+
+    let held = restore_despite_cut(&hosts, &revision, SWITCHED)?;
+    ensure!(held.code == 6 && held.err.contains(NEW_CONNECTION) && !is_warned()?, "{held:?}");
+    hosts.await_converged(15)?;
+    check_keys(&hosts, true)
 }
 
 /// Disconnects `cut` for 5 s once 2 MB have gone from one machine to another. Returns those bytes.

@@ -10,10 +10,11 @@ use crate::simulation::{heal, operator::Operator, world::World};
 /// The longest back-off of a backup task is ten minutes.
 const CALM_MAX: Duration = Duration::from_secs(15 * 60);
 /// These describe the past or the settings, so they may remain.
-const LASTING: [ProblemCode; 5] = [
+const LASTING: [ProblemCode; 6] = [
     ProblemCode::HistoryLost,
     ProblemCode::MemberRestarted,
     ProblemCode::PossibleDataLoss,
+    ProblemCode::RestoreAborted,
     ProblemCode::RetentionExceedsDisk,
     ProblemCode::DeltasTrimmed,
 ];
