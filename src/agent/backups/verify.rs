@@ -131,8 +131,9 @@ pub(super) async fn verify(
         );
     }
     let Some((_, Verified { level, .. })) = served.filter(|_| faults.is_empty()) else {
-        let why =
-            if faults.is_empty() { "this host has no copy of it" } else { &faults.join("; ") };
+        let missing =
+            || format!("{} has no copy of it", cluster.host.name().unwrap_or("this host"));
+        let why = if faults.is_empty() { missing() } else { faults.join("; ") };
         return Err(note_inconclusive(cluster, id, why, needs_new_backup).await);
     };
     note_verified(cluster, id, level).await?;
@@ -200,23 +201,24 @@ fn summary(id: BackupId, level: VerificationLevel) -> String {
 async fn note_inconclusive(
     cluster: &AgentContext,
     id: BackupId,
-    cause: &str,
+    cause: String,
     needs_new_backup: bool,
 ) -> BackupError {
     let name = id.to_string();
-    let cause = if needs_new_backup {
-        cause.to_owned()
-    } else {
-        format!("{cause}. Fix the cause, then run `etcd-manager backup verify --id {id}`")
-    };
-    let error = BackupError::Inconclusive { id, cause };
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let is_latest = record.taken.is_some_and(|(taken, _)| taken.id == name);
     let is_verified = record.verified.is_some_and(|(verified, _)| verified == name);
     if is_latest && !is_verified {
+        // `status` adds its own advice.
+        let error = BackupError::Inconclusive { id, cause: cause.clone() };
         note_failure(cluster, Some(id), &error).await;
     }
-    error
+    let cause = if needs_new_backup {
+        cause
+    } else {
+        format!("{cause}. Fix the cause, then run `etcd-manager backup verify --id {id}`")
+    };
+    BackupError::Inconclusive { id, cause }
 }
 
 /// Records that a backup is verified. An earlier backup does not replace a later one, except to
