@@ -187,16 +187,9 @@ fn in_flight(
     forecast: &mut Forecast,
     dropped: &[DroppedMember<'_>],
 ) -> Option<()> {
-    for stranger in membership::unknown_members(assessment) {
-        if stranger.learner || stranger.client_urls.is_empty() {
-            let text = format!(
-                "member {} at {} is being added outside the manager",
-                stranger.id,
-                stranger.peer_urls.join(",")
-            );
-            forecast.notes.push(change_waits(None, text));
-            return None;
-        }
+    if let Some(note) = membership::being_added(assessment) {
+        forecast.notes.push(note);
+        return None;
     }
     if assessment.observation.members.known()?.iter().any(|member| member.learner) {
         remove_lost_voters(assessment, forecast, dropped)?;

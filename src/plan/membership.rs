@@ -75,6 +75,16 @@ pub(crate) fn unknown_members<'a>(assessment: &Assessment<'a>) -> Vec<&'a Member
     members.iter().filter(|it| !recorded.contains(&it.id) && !awaited(it)).collect()
 }
 
+/// R5: the note for an unknown member that has not started or is still a learner.
+pub(crate) fn being_added(assessment: &Assessment<'_>) -> Option<Note> {
+    let members = unknown_members(assessment);
+    let Member { id, peer_urls, .. } =
+        members.into_iter().find(|it| it.learner || it.client_urls.is_empty())?;
+    let text = format!("member {id} at {} is being added outside the manager", peer_urls.join(","));
+    let remedy = format!("finish adding it, or run `etcd-manager ctl member remove {id}`");
+    Some(Note { remedy, ..change_waits(None, text) })
+}
+
 /// A drift note for each unknown member.
 pub(crate) fn drift(assessment: &Assessment<'_>) -> Vec<Note> {
     let note = |member: &Member| Note {
@@ -211,7 +221,12 @@ pub(crate) fn permitted(
         forecast.notes.push(note);
         return None;
     }
-    let text = match unhealthy_others(assessment, forecast, target) {
+    let unhealthy = unhealthy_others(assessment, forecast, target);
+    if let Some(note) = being_added(assessment).filter(|_| unhealthy > 0) {
+        forecast.notes.push(note);
+        return None;
+    }
+    let text = match unhealthy {
         ..=0 => return Some(()),
         1 => "its membership change is waiting for an unhealthy voter to recover".to_owned(),
         ill => {

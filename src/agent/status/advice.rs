@@ -3,7 +3,9 @@
 use control::EventOutcome;
 use host::{
     LastExit,
-    problem::{AdvisedCommand, Area, Precondition, Problem, ProblemCode, Remedy, Severity},
+    problem::{
+        AdvisedCommand, Area, Precondition, Problem, ProblemCode, Remedy, Severity, Subject,
+    },
 };
 use spec::GoalKind;
 
@@ -108,6 +110,12 @@ fn fallback(report: &StatusReport) -> Option<Remedy> {
     };
     if let Some(diagnosed) = problems.iter().find(|it| it.is_failure() && !lacks_cause(it)) {
         return diagnosed.remedy.clone();
+    }
+    let holds_up_changes =
+        |it: &&Problem| it.code == ProblemCode::ChangeWaiting && it.subject == Subject::Cluster;
+    if let Some(remedy) = problems.iter().filter(holds_up_changes).find_map(|it| it.remedy.clone())
+    {
+        return Some(remedy);
     }
     problems
         .iter()
