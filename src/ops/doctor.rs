@@ -1,5 +1,6 @@
 //! Runs the checks on every host, and compares the hosts' results.
 
+pub(crate) mod clients;
 mod clocks;
 mod git;
 mod ports;
@@ -195,7 +196,8 @@ fn notes(survey: &Survey<'_>, examined: &[(&str, &HostDiagnosis)]) -> Vec<Proble
     let of_hosts = examined.iter().flat_map(|(_, found)| found.notes.clone());
     let of_members = survey.status.iter().flat_map(|it| rules::of_members(&it.members));
     // The agents promote their learners, and `status` reports what prevents that.
-    of_hosts.chain(of_members.filter(|it| it.code != ProblemCode::LearnerWaiting)).collect()
+    let of_members = of_members.filter(|it| it.code != ProblemCode::LearnerWaiting);
+    of_hosts.chain(of_members).chain(survey.spec().into_iter().flat_map(clients::of_spec)).collect()
 }
 
 fn is_lost(survey: &Survey<'_>, host: &str) -> bool {

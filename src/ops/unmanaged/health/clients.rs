@@ -3,33 +3,26 @@
 use base::versions::Release;
 use host::problem::{Problem, ProblemCode};
 
-use crate::endpoints::{EndpointOptions, view::ClusterView};
+use crate::{
+    doctor::clients::{gateway_off, is_local, local_advertisement},
+    endpoints::{EndpointOptions, view::ClusterView},
+};
 
 pub(super) async fn notes(view: &ClusterView, options: &EndpointOptions) -> Vec<Problem> {
-    let is_local = |url: &String| {
-        spec::host_and_port(url)
-            .is_some_and(|(host, _)| agent::is_loopback(host) || host == "0.0.0.0")
-    };
     let tls = options.without_login().endpoints().ok().and_then(|it| it.page_tls);
     let mut notes = Vec::new();
     for member in &view.members {
         let Some(answer) = view.answer_of(member.id) else { continue };
         let (name, url) = (view.name_of(member.id), &answer.reader.url);
-        if !is_local(url)
-            && !member.client_urls.is_empty()
-            && member.client_urls.iter().all(is_local)
-        {
-            let text = format!(
-                "it answers at {url}, but advertises only a local address, so remote clients that read the member list lose it"
-            );
-            let remedy = format!(
+        notes.extend(local_advertisement(&name, url, &member.client_urls).map(|it| {
+            it.advising(format!(
                 "restart it with --advertise-client-urls={url}, if that is its own address"
-            );
-            notes.push(
-                Problem::of_node(ProblemCode::LoopbackAdvertised, &name, text).advising(remedy),
-            );
-        }
-        if view.members.len() == 1 && !is_local(url) && member.peer_urls.iter().all(is_local) {
+            ))
+        }));
+        if view.members.len() == 1
+            && !is_local(url)
+            && member.peer_urls.iter().all(|it| is_local(it))
+        {
             let text = "it is a cluster of its own, with a peer URL that no other host can reach";
             let remedy = "if it should share a cluster with other hosts, pass all their URLs to --endpoints. etcd ignores --initial-cluster once it has a data directory";
             notes.push(
@@ -42,9 +35,8 @@ pub(super) async fn notes(view: &ClusterView, options: &EndpointOptions) -> Vec<
             && status("/v3/maintenance/status").await == Some(404)
             && status("/version").await == Some(200)
         {
-            let text = "its JSON gateway is off, so HTTP clients such as Patroni get 404";
             let remedy = "if a client needs it, set `enable-grpc-gateway: true` in etcd's configuration file, where it is off by default in 3.4";
-            notes.push(Problem::of_node(ProblemCode::GatewayOff, &name, text).advising(remedy));
+            notes.push(gateway_off(&name).advising(remedy));
         }
     }
     notes
