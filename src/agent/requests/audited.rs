@@ -1,6 +1,6 @@
 //! The audit records of one operation.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use control::ControlState;
 use control::EventKind;
@@ -33,6 +33,8 @@ pub(crate) struct Operation {
     log: Log,
     /// The number of the last event before the operation.
     after_event: u64,
+    /// The spec's revision before the operation.
+    after_revision: u64,
 }
 
 impl Operation {
@@ -46,6 +48,7 @@ impl Operation {
             record,
             log,
             after_event: cluster.control.state().event_number,
+            after_revision: cluster.control.state().spec_revision(),
         }
     }
 
@@ -96,6 +99,10 @@ impl Drop for Operation {
                 "the call ended without a result; see `etcd-manager events`",
             );
         }
+        let state = self.cluster.control.state();
+        if let Some(change) = spec_change(&state, self.after_revision, &self.record.details) {
+            self.record.details += &change;
+        }
         if self.log == Log::Operations || !self.cluster.audit.is_repeated(&self.record) {
             push(&self.cluster, self.log, std::mem::take(&mut self.record));
         }
@@ -122,7 +129,24 @@ pub(crate) fn push(cluster: &AgentContext, log: Log, record: Record) {
 
 /// Identifies a spec without quoting it.
 pub(crate) fn spec_details(source: &str, text: &str) -> String {
-    format!("sha256 {:.16}, {source}", base::hex(&Sha256::digest(text)))
+    format!("{}, {source}", spec_digest(text))
+}
+
+fn spec_digest(text: &str) -> String {
+    format!("sha256 {:.16}", base::hex(&Sha256::digest(text)))
+}
+
+/// The revision that the spec in `details` has received, and the keys that it has changed.
+fn spec_change(state: &ControlState, after_revision: u64, details: &str) -> Option<String> {
+    let earlier = state.earlier_specs.iter().map(|it| (it.revision, &it.text));
+    let all =
+        BTreeMap::from_iter(earlier.chain(state.spec.iter().map(|it| (it.revision, &it.text))));
+    let mut later = all.range(after_revision + 1..);
+    let (revision, text) = later.find(|(_, text)| details.starts_with(&spec_digest(text)))?;
+    let keys = all.get(&(revision - 1)).map(|before| spec::settings::differing(before, text));
+    let keys = keys.filter(|it| !it.is_empty()).map(|it| Vec::from_iter(it).join(" "));
+    let changed = keys.map(|keys| format!(", changes {keys}")).unwrap_or_default();
+    Some(format!(", revision {revision}{changed}"))
 }
 
 /// Records the apply of a watched spec file once it is committed. The agent retries until then.
