@@ -3,6 +3,7 @@
 pub(crate) mod binaries;
 pub(crate) mod hosts;
 mod in_place;
+mod operator;
 pub mod source;
 pub(crate) mod survivors;
 pub mod workstation;

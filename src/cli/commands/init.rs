@@ -96,6 +96,9 @@ pub(crate) struct Init {
     /// With --from: the cluster's offline key
     #[arg(long = "offline-key", alias = "key-file", value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
     key_file: Option<PathBuf>,
+    /// With --from: your name, for your new certificate [default: that of your context, or admin]
+    #[arg(long, value_name = "NAME", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
+    operator: Option<String>,
     /// File with the object store's credentials, region and endpoint
     #[arg(long, value_name = "FILE", requires = "backups")]
     credentials_file: Option<PathBuf>,
@@ -106,12 +109,13 @@ pub(crate) struct Init {
 /// Runs `init --from`, whose directory may become a repository later.
 async fn recover(
     request: &SourceRequest<'_>,
-    file: &Path,
+    init: &Init,
     hosts: &[String],
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let outcome = Box::pin(from::run(request, file, hosts, environment, ui)).await?;
+    let (file, operator) = (&init.spec.file, init.operator.as_deref());
+    let outcome = Box::pin(from::run(request, file, (hosts, operator), environment, ui)).await?;
     let secrets = request.credentials_file.into_iter().chain(request.key_file);
     secrets.filter(|it| !ops::host_files::is_copy(it)).for_each(pki::gitignore::add_if_near);
     Ok(outcome)
@@ -134,7 +138,7 @@ pub(crate) async fn run(
             credentials_file,
             cluster: Some(&name),
         };
-        return Box::pin(recover(&request, &init.spec.file, &hosts, environment, ui)).await;
+        return Box::pin(recover(&request, init, &hosts, environment, ui)).await;
     }
     let file = std::path::absolute(&init.spec.file)?;
     let protect = if init.protect { PROTECT } else { "" };

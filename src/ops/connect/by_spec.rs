@@ -11,7 +11,7 @@ use wire::agentpb::agent_client::AgentClient;
 
 use super::{
     address::{context_of, credentials, named_agent, shares_a_host, verified},
-    choose::HeldSpec,
+    choose::{AgentMembership, HeldSpec},
     dial::{is_unknown_issuer, on_socket, socket_denial},
     probe::{Candidate, Probed, Route, probe},
     ssh_user, this_host,
@@ -85,6 +85,7 @@ pub(super) async fn search(
     }
     let routes = routes(spec, context.as_ref(), is_alone);
     let mut probed = probe(&routes, &credentials(spec, agent_options)?, &spec.name).await;
+    let elsewhere = probed.member(&spec.name).map(|it| (it.agent.clone(), it.membership.clone()));
     retain_relevant(&mut probed, spec, is_alone);
     let member = match prefer {
         Prefer::Quorum => probed.best_member(&spec.name).await,
@@ -94,7 +95,12 @@ pub(super) async fn search(
         context.iter().filter(|it| shares_a_host(it, spec)).for_each(|it| probed.refresh(it));
         return Ok(member.agent.clone());
     }
-    let missed = missed(spec, &probed, is_alone, selected);
+    // A copy of the file with other hosts may describe another cluster, so the operator decides.
+    let missed = match (elsewhere.filter(|_| !is_alone), &context) {
+        (Some((agent, _)), _) if selected.is_some() => return Ok(agent),
+        (Some((_, found)), Some(context)) => outdated(spec, &found, context).into(),
+        _ => missed(spec, &probed, is_alone, selected),
+    };
     let first = local.or_else(|| probed.answers.into_iter().next().map(|(_, it)| it));
     match (first, selected) {
         (Some(candidate), Some(context)) => Ok(verified(candidate, context).await?),
@@ -151,6 +157,19 @@ fn retain_relevant(probed: &mut Probed, spec: &ClusterSpec, is_alone: bool) {
         // An unrelated agent may listen on all addresses of this machine.
         !is_alone || is_in_spec(&membership.host) && (held.is_some() || membership.held.is_none())
     });
+}
+
+/// The cluster runs, but on none of the file's hosts.
+fn outdated(spec: &ClusterSpec, found: &AgentMembership, context: &Context) -> Failure {
+    let hosts = found.held.iter().flat_map(|it| it.hosts.iter().map(String::as_str));
+    let text = format!(
+        "cluster {} runs on {}, and {} has none of these hosts\nIf the file is outdated, as after a rebuild, update it with `git pull`, or run:\n  etcd-manager spec --write --context {}",
+        spec.name,
+        Vec::from_iter(hosts).join(", "),
+        spec.source.display(),
+        base::shell::word(&context.name)
+    );
+    Failure::new(NO_AGENT, text)
 }
 
 /// Lists the addresses that were tried, with advice.

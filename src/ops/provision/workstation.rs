@@ -31,15 +31,15 @@ pub fn set_up_workstation(spec: &ClusterSpec, environment: &Environment) -> Resu
 }
 
 /// Makes a recovered PKI directory that of the cluster's context, which is created unless `old` is one.
-/// An operator keeps her name, and her files unless they are in another PKI directory. Returns the
-/// path of her certificate.
+/// The operator `name` keeps her files unless they are in another PKI directory. Returns the path of
+/// her certificate.
 pub(crate) fn take_up(
     spec: &ClusterSpec,
     store: &Store,
     old: Option<&Context>,
+    name: &str,
 ) -> Result<PathBuf, Failure> {
-    let own = old.and_then(|it| OwnCertificate::of(it.credentials()));
-    let name = own.as_ref().map_or(OPERATOR, |own| &own.name);
+    let own = old.and_then(|it| OwnCertificate::of(it.credentials())).filter(|it| it.name == name);
     let mut context =
         Context { ssh: old.and_then(|it| it.ssh.clone()), ..context_of(spec, &store.dir, name) };
     // An expired CA is recovered only to be replaced, which issues the certificate.

@@ -207,6 +207,7 @@ impl Recovered {
     /// that has the secrets, and the operator's certificate if the cluster has a CA.
     pub async fn write(
         &mut self,
+        operator: Option<&str>,
         environment: &Environment,
     ) -> Result<(Environment, Option<PathBuf>), Failure> {
         let mut environment = environment.clone();
@@ -214,6 +215,7 @@ impl Recovered {
             return Ok((environment, None));
         }
         let context = Box::pin(self.old_context()).await?;
+        let name = super::operator::choose(operator, context.as_ref(), (&self.stored, &self.kit))?;
         // A surviving PKI directory may know of revocations that never reached the backups.
         let old_pki = context.as_ref().and_then(|it| it.pki.as_ref());
         let old = old_pki.and_then(|dir| pki::ledger::Ledger::read(&*environment.disk, dir).ok());
@@ -242,7 +244,7 @@ impl Recovered {
             }
         }
         let spec = &self.loaded.spec;
-        let certificate = take_up(spec, &store, context.as_ref())?;
+        let certificate = take_up(spec, &store, context.as_ref(), &name)?;
         drop(store);
         for host in hosts_of(spec).iter().filter(|_| hosts == Hosts::Lost) {
             if !enrolments.read(disk, host)?.is_some_and(|record| record.was_enrolled) {

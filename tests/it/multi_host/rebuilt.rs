@@ -79,6 +79,54 @@ fn soak_both_clusters_notice_the_return_in_a_shared_directory() -> Result<()> {
     await_codes(&hosts, NEW, &[])
 }
 
+#[test]
+fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Result<()> {
+    let shared = tempfile::tempdir()?;
+    let to = shared.path().to_str().context("a path")?;
+    let mut hosts = Hosts::initialized_with(PROFILE, &["--auth", "--backup-to", to])?;
+    hosts.apply()?;
+    let run = |line: &str| hosts.succeed(&Vec::from_iter(line.split(' ')));
+    run("pki issue ann --for operator")?;
+    run("user add ann --role root")?;
+    let (host, dir) = (hosts.host(OLD), "pki/people/ann");
+    run(&format!(
+        "context add --agent {host} --cert {dir}/client.pem --key {dir}/client-key.pem --cacert {dir}/ca.pem"
+    ))?;
+    run("pki revoke admin --yes")?;
+    run("user remove admin --yes")?;
+    let audit = run("events --audit --output json")?;
+    ensure!(audit.contains("revision 2, changes user.ann"), "{audit}");
+    wait::until_blocking(SOON, "the kit has the last spec", || {
+        run("backup create")?;
+        let drill = run(&format!("backup verify --from {to} --key-file offline.key --output json"))?;
+        ensure!(serde_json::from_str::<Value>(&drill)?["kit"]["spec_revision"] == 3, "{drill}");
+        Ok(())
+    })?;
+    hosts.power_off(OLD)?;
+    hosts.erase(NEW)?;
+    let (home, outdated) = (hosts.home(OPERATOR)?, fs::read(hosts.spec())?);
+    fs::remove_dir_all(home.join("pki"))?;
+    fs::remove_file(hosts.spec())?;
+    fs::remove_file(hosts.contexts_of(OPERATOR))?;
+
+    let address = hosts.host(NEW);
+    let init = ["init", "many", &address, "--from", to, "--key-file", "offline.key"];
+    let refused = hosts.run(&init)?;
+    ensure!(refused.code == 5 && refused.err.contains("--operator"), "{refused:?}");
+    ensure!(refused.err.contains("ann") && !home.join("pki").exists(), "{refused:?}");
+    hosts.succeed(&[&init[..], &["--operator", "ann"]].concat())?;
+    hosts.join(NEW, Build::This)?;
+    hosts.succeed(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
+    hosts.succeed(&["ctl", "get", "key"])?;
+
+    fs::write(hosts.spec(), outdated)?;
+    let status = hosts.run(&["status"])?;
+    ensure!(status.code == 4 && status.err.contains("spec --write --context many"), "{status:?}");
+    hosts.succeed(&["spec", "--write", "--context", "many"])?;
+    ensure!(fs::read_to_string(hosts.spec())?.contains(&address));
+    Ok(())
+}
+
 /// A cluster with backups in `s3://one`, which has this fault from the start.
 fn with_object_store(fault: &str) -> Result<(Hosts, S3)> {
     let hosts = Hosts::initialized_with(PROFILE, &["--auth"])?;

@@ -24,7 +24,7 @@ use crate::ui::Ui;
 pub(super) async fn run(
     request: &SourceRequest<'_>,
     file: &Path,
-    hosts: &[String],
+    (hosts, operator): (&[String], Option<&str>),
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
@@ -36,7 +36,7 @@ pub(super) async fn run(
     review(&recovered, ui)?;
     // The times of files lag behind the clock by up to a tick.
     let started = environment.clock.wall() - Duration::from_millis(20);
-    let (environment, certificate) = &Box::pin(recovered.write(environment)).await?;
+    let (environment, certificate) = &Box::pin(recovered.write(operator, environment)).await?;
     let mut rows = Vec::new();
     let mut report = |is_new: bool, path: &Path, what: &str| {
         let verb = if is_new { "wrote" } else { "kept" };
@@ -60,6 +60,12 @@ pub(super) async fn run(
     }
     ui.print(&base::table(&rows));
     recovered.gaps(environment)?.iter().for_each(|text| ui.warning(text));
+    let users = &recovered.loaded.spec.accounts.users;
+    if let Some(name) = operator.filter(|it| !users.is_empty() && !users.contains_key(*it)) {
+        ui.warning(&format!(
+            "the spec has no etcd user {name}. To use `ctl`, run `etcd-manager user add {name} --role root` once the cluster serves"
+        ));
+    }
     if hosts.is_empty() {
         Box::pin(check_cluster(&recovered.loaded, environment, ui)).await;
         return Ok(Outcome::Done);
