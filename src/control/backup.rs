@@ -119,7 +119,7 @@ impl BackupEntry {
             Self::Failed { id: Some(id), .. } => {
                 (format!("backup {id} does not restore"), EventOutcome::Failed)
             }
-            Self::Failed { id: None, .. } => ("a backup failed".to_owned(), EventOutcome::Failed),
+            Self::Failed { id: None, .. } => ("take a backup".to_owned(), EventOutcome::Failed),
         };
         (EventKind::Backup, what, outcome)
     }

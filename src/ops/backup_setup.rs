@@ -341,10 +341,16 @@ impl BackupSetup {
             .filter(|it| uses_profile && !it.is_empty())
             .map(|it| format!("AWS_PROFILE={} ", base::shell::word(&it.to_string_lossy())))
             .unwrap_or_default();
+        let digests = self.after.spec.source.with_file_name(crate::provision::digests::FILE);
+        let digests = if digests.exists() {
+            format!("\n  - {}, with which a rebuild verifies the stored etcd", shown(&digests))
+        } else {
+            String::new()
+        };
         format!(
             "\nTo survive the loss of all hosts and this machine, keep these elsewhere, such as in a password manager:\n\n  \
              - {key}. It decrypts the backups and any CA stored with them, so never put it on a host\n  \
-             - the location {from}{access}\n\n\
+             - the location {from}{access}{digests}\n\n\
              {condition}Once a backup exists, check your copies on any machine:\n\n    \
              {profile}{program} backup verify --from {from} --offline-key {key_file}{option}"
         )

@@ -21,6 +21,7 @@ use crate::{
 
 /// The options of etcdctl that choose a user.
 const LOGIN_OPTIONS: [&str; 4] = ["user", "password", "password-file", "auth-jwt-token"];
+const API_VARIABLE: &str = "ETCDCTL_API";
 
 #[derive(Debug, Args)]
 pub(crate) struct Ctl {
@@ -80,18 +81,29 @@ pub(crate) async fn run(
     {
         ui.error(&note);
     }
-    if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
+    if std::env::var_os(API_VARIABLE).is_some_and(|api| api == "2") {
         ui.warning(
             "`ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcd-node/etcdctl.md)",
         );
     }
     let program = installed_etcdctl(&environment.manager).unwrap_or_else(|| "etcdctl".into());
+    // Only etcdctl 3.3 needs this variable, and 3.6 warns about it.
+    if defaults_to_v3(&program) {
+        variables.remove(API_VARIABLE);
+    }
     connect::multiplex::close_all();
     let error = command(&program, ctl, variables).exec();
     Err(Failure::failed(format!(
         "cannot run {}: {error}. Install the etcd-manager package, or put etcdctl in the PATH (docs/etcd-node/etcdctl.md)",
         program.display()
     )))
+}
+
+/// API v2's commands have no `version`.
+fn defaults_to_v3(program: &Path) -> bool {
+    let path = format!("PATH={}", std::env::var_os("PATH").unwrap_or_default().display());
+    let words = [path, program.display().to_string(), "version".to_owned()];
+    supervise::child::tool(Path::new("/usr/bin/env"), &words).is_ok()
 }
 
 fn variable(option: &str) -> String {
@@ -102,7 +114,7 @@ fn variable(option: &str) -> String {
 fn command(program: &Path, ctl: &Ctl, variables: BTreeMap<String, String>) -> Command {
     let mut command = Command::new(program);
     // These may have been exported for another cluster.
-    for name in TLS_VARIABLES.into_iter().chain(["ETCDCTL_DISCOVERY_SRV"]) {
+    for name in TLS_VARIABLES.into_iter().chain(["ETCDCTL_DISCOVERY_SRV", API_VARIABLE]) {
         command.env_remove(name);
     }
     command.args(&ctl.arguments).envs(variables);

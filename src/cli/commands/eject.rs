@@ -84,7 +84,12 @@ pub(crate) async fn run(
     let plan = Plan::of(&applied.spec, &lineage)?;
     if applied.spec.pki.is_some() && !keep_ca_key(arguments, environment, ui)? {
         let advice = if applied.spec.backup.as_ref().is_some_and(|it| it.include_ca) {
-            "Pass --offline-key FILE to write it to `pki/ca`"
+            match arguments.write {
+                Some(_) => {
+                    "To write it to `pki/ca`, run this command with --offline-key FILE and a new directory"
+                }
+                None => "Pass --offline-key FILE to write it to `pki/ca`",
+            }
         } else {
             "Get `pki/ca` from the machine that has it"
         };

@@ -96,6 +96,9 @@ impl<'a> Job<'a> {
         let evidence = admitted.as_ref().ok().and_then(|it| Some(it.0.as_ref()?.json.as_str()));
         let v2 = v2_keys::announcement(source, arguments.discard_v2_keys);
         self.announcement(source, evidence).iter().chain(&v2).for_each(|it| reporter.error(it));
+        if arguments.skip_hash_check && matches!(source, RestoreSource::File { .. }) {
+            reporter.warning("--skip-hash-check: no checksum is verified, so damage inside the values would not be noticed");
+        }
         if let Some(agent) = &mut running {
             shorter_archive(agent, source, &*environment.disk)
                 .await?
