@@ -23,6 +23,7 @@ mod env;
 mod events;
 mod explain;
 mod flags;
+mod history;
 mod init;
 mod join;
 mod leader;
@@ -241,13 +242,19 @@ pub(crate) enum Command {
     /// If the spec has a `[backup]` section, the agents create backups automatically. See
     /// docs/handbook/backups.md.
     Backup(backup::Backup),
+    /// Show what changed in a key or under a prefix, and how to undo it
+    ///
+    /// Reads etcd's own history, which reaches back to the last compaction, so it needs no backup.
+    /// Changes nothing, and prints values only with --values. See docs/backups/history.md.
+    History(Box<history::History>),
     /// Restore the cluster from a backup or to a point in time
     ///
     /// Works on a running cluster and on one that has lost all its data. Shows the state that will
     /// be restored and asks you to type the cluster's name. The current data directories are
     /// archived. See docs/handbook/restore.md.
     ///
-    /// With --prefix, only those keys are written back and the cluster keeps running. See
+    /// With --prefix, only those keys are written back and the cluster keeps running. A --revision
+    /// that no backup has is read from etcd's own history. See
     /// docs/handbook/restore.md#undo-a-deletion.
     Restore(Box<restore::Restore>),
     /// Save the data of an etcd that no longer starts and has no backup
@@ -330,6 +337,7 @@ pub(crate) async fn dispatch(
         Command::Report(it) => report::run(&it, ui).await,
         Command::Backup(it) => backup::run(&it, environment, ui).await,
         Command::Restore(it) => Box::pin(restore::run(*it, environment, ui)).await,
+        Command::History(it) => Box::pin(history::run(&it, environment, ui)).await,
         Command::Defrag(it) => defrag::run(&it, ui).await,
         Command::Archives(it) => archives::run(&it, environment, ui).await,
         Command::Agent(it) if it.instead.check => agent::check(&it, environment, ui),

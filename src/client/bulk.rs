@@ -18,6 +18,8 @@ pub enum Rejection {
     NoSpace,
     /// The member is a learner. Another member can serve the request.
     Learner,
+    /// The requested revision is older than the last compaction.
+    Compacted,
 }
 
 impl ClientError {
@@ -35,6 +37,8 @@ impl ClientError {
             Some(Rejection::LeaseNotFound)
         } else if message.contains("database space exceeded") {
             Some(Rejection::NoSpace)
+        } else if message.contains("required revision has been compacted") {
+            Some(Rejection::Compacted)
         } else {
             is_of_learner(self).then_some(Rejection::Learner)
         }

@@ -2,6 +2,7 @@
 //! revision.
 
 mod fragments;
+pub(crate) mod replay;
 
 use base::{
     Revision,

@@ -25,7 +25,10 @@ mod v2;
 
 pub use auth::Credential;
 pub use bulk::Rejection;
-pub use changes::{AuthState, WATCH_RESPONSE_BYTES_MAX, Watch};
+pub use changes::{
+    AuthState, WATCH_RESPONSE_BYTES_MAX, Watch,
+    replay::{Replay, STOCK_CATCH_UP_MAX},
+};
 pub use connection::{Client, ClientOptions};
 pub use dial::{on_socket, tls};
 pub use error::{Advice, ClientError};

@@ -18,6 +18,7 @@ pub mod endpoints;
 pub mod environment;
 pub mod host_files;
 pub mod invocation;
+pub mod key_history;
 pub mod manual;
 pub mod migrate;
 pub mod migrate_v2;

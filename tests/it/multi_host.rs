@@ -29,6 +29,7 @@ mod drain;
 mod early_compaction;
 mod enrolment;
 mod fixture;
+mod history;
 mod hooks;
 mod hosts;
 mod interrupted;

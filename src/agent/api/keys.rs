@@ -1,11 +1,14 @@
-//! Relays the etcd calls of `restore --prefix` and `migrate-v2` to a member, as the manager's user.
+//! Relays the etcd calls of `restore --prefix`, `history` and `migrate-v2` to a member, as the manager's user.
 //! An operator's workstation therefore needs no credentials for etcd.
 
 use client::{Advice, Client, ClientError, ClientOptions};
+use futures::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 use tonic::{Code, Status};
-use wire::agentpb::{KeysRequest, KeysResponse, keys_request::Call};
+use wire::agentpb::{
+    KeysRequest, KeysResponse, ReplayBatch, ReplayKeysRequest, keys_request::Call,
+};
 
 use crate::{
     cluster::AgentContext,
@@ -16,6 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client is replaced after this time, so that it follows changes of the spec.
 const REUSE_MAX: Duration = Duration::from_secs(5);
 const RANGE_BYTES_MAX: usize = 32 << 20;
+
+pub(super) type ReplayStream = BoxStream<'static, Result<ReplayBatch, Status>>;
 
 /// Holds the latest node's client, because a command makes many calls in a row.
 #[derive(Debug, Default)]
@@ -30,6 +35,22 @@ impl KeyRelay {
         let call = request.call.ok_or_else(|| Status::unimplemented("unknown key call"))?;
         let member = self.client(cluster, request.node)?;
         Box::pin(send(&member, call)).await.map_err(status_of)
+    }
+
+    /// The member's watch is read only as fast as the caller reads, and ends when the caller disconnects.
+    pub(super) async fn replay(
+        &self,
+        cluster: &AgentContext,
+        request: ReplayKeysRequest,
+    ) -> Result<ReplayStream, Status> {
+        let query =
+            request.query.ok_or_else(|| Status::invalid_argument("the query is missing"))?;
+        let member = self.client(cluster, request.node)?;
+        let replay = Box::pin(member.replay(query)).await.map_err(status_of)?;
+        Ok(Box::pin(stream::try_unfold(replay, |mut replay| async move {
+            let batch = Box::pin(replay.next()).await.map_err(status_of)?;
+            Ok(batch.map(|batch| (batch, replay)))
+        })))
     }
 
     fn client(&self, cluster: &AgentContext, name: String) -> Result<Client, Status> {

@@ -68,6 +68,7 @@ impl Agent for Service {
     type DefragmentStream = ProgressStream;
     type BuildSnapshotStream = recovery::snapshot::BuildStream;
     type ReadLogsStream = LogStream;
+    type ReplayKeysStream = super::keys::ReplayStream;
     type ReadV2KeysStream = backups::v2_keys::V2KeysStream;
 
     async fn apply(&self, request: Request<ApplyRequest>) -> ProgressResult {
@@ -171,6 +172,13 @@ impl Agent for Service {
         request: Request<wire::agentpb::KeysRequest>,
     ) -> Result<Response<wire::agentpb::KeysResponse>, Status> {
         self.relay.answer(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn replay_keys(
+        &self,
+        request: Request<wire::agentpb::ReplayKeysRequest>,
+    ) -> Result<Response<Self::ReplayKeysStream>, Status> {
+        self.relay.replay(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
     async fn users(

@@ -33,7 +33,17 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Protect",
-        &["backup", "restore", "recover", "rescue", "readdress", "report", "control", "archives"],
+        &[
+            "backup",
+            "history",
+            "restore",
+            "recover",
+            "rescue",
+            "readdress",
+            "report",
+            "control",
+            "archives",
+        ],
     ),
     ("Other", &["ctl", "endpoints", "env", "flags", "explain", "agent", "version", "help"]),
 ];

@@ -1,4 +1,4 @@
-//! `restore`: restores the cluster, or the keys under a prefix, from a backup or snapshot.
+//! `restore`: restores the cluster, or the keys under a prefix, from a backup, a snapshot or etcd's own history.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -37,7 +37,7 @@ struct RestoreArgs {
     #[arg(long, value_name = "PATH", conflicts_with_all = ["id", "at", "revision", "from"])]
     from_snapshot: Option<PathBuf>,
     /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision, --id or
-    /// --from-snapshot; with --endpoints, the default is the latest backup. Refuses a state that is not recorded exactly. Write a byte
+    /// --from-snapshot; with --endpoints and --from, the default is the latest backup. Refuses a state that is not recorded exactly. Write a byte
     /// as \xNN and a backslash as \\. Can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]
     #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost"])]

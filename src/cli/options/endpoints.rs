@@ -51,6 +51,17 @@ impl EndpointArgs {
         !self.etcd_urls.is_empty()
     }
 
+    /// The same options, for another command.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let options = [
+            ("--endpoints", self.is_given().then(|| self.etcd_urls.join(","))),
+            ("--user", self.user.clone()),
+            ("--password-file", self.password_file.as_ref().map(|it| it.display().to_string())),
+        ];
+        let given = options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
+        given.flatten().chain(self.cluster.then(|| "--cluster".to_owned())).collect()
+    }
+
     /// `None` without `--endpoints`.
     pub(crate) fn options(&self, tls: &TlsOptions) -> Result<Option<EndpointOptions>, Failure> {
         if !self.is_given() {

@@ -10,6 +10,8 @@ use backup::{KeyGroup, RevisionActivity};
 const LARGEST_MAX: usize = 5;
 /// A longer pause ends a run.
 const RUN_PAUSE_MAX_MS: u64 = 5000;
+/// The same for revisions without times.
+const RUN_PAUSE_MAX_REVISIONS: i64 = 1000;
 const OPEN_RUNS_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub struct Deletion {
     pub last_revision: i64,
     /// The first revision was not written before this Unix time.
     pub since_ms: u64,
-    /// The last revision was written by this Unix time.
+    /// The last revision was written by this Unix time. Zero if no times are known.
     pub at_ms: u64,
 }
 
@@ -59,7 +61,11 @@ impl Deletions {
     fn extend_run(&mut self, single: Deletion) {
         let directory = directory(&single.keys.prefix).to_vec();
         let run = self.open.get_mut(&directory);
-        if let Some(run) = run.filter(|run| single.at_ms <= run.at_ms + RUN_PAUSE_MAX_MS) {
+        let is_near = |run: &&mut Deletion| match single.at_ms {
+            0 => single.first_revision <= run.last_revision + RUN_PAUSE_MAX_REVISIONS,
+            at_ms => at_ms <= run.at_ms + RUN_PAUSE_MAX_MS,
+        };
+        if let Some(run) = run.filter(is_near) {
             run.keys.add(&single.keys.prefix, 1);
             (run.last_revision, run.at_ms) = (single.last_revision, single.at_ms);
             return;
@@ -123,5 +129,14 @@ mod tests {
             largest.iter().map(|it| (it.keys.count, it.first_revision, it.last_revision)).collect();
         assert_eq!(found, [(30, 2, 89), (7, 90, 90), (1, 91, 91), (1, 88, 88), (1, 85, 85)]);
         assert_eq!(largest[0].keys.prefix, b"/app/");
+    }
+
+    #[test]
+    fn without_times_a_run_ends_after_many_other_revisions() {
+        let mut deletions = Deletions::default();
+        for revision in [1, 900, 5000] {
+            deletions.observe(&deleting(revision, group(1, "/app/a")));
+        }
+        assert!(deletions.largest().iter().map(|it| it.keys.count).eq([2, 1]));
     }
 }

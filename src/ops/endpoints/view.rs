@@ -221,7 +221,7 @@ impl ClusterView {
         if is_shared { id.to_string() } else { name }
     }
 
-    /// Clients that can write, the suspects last. Only `restore --prefix` may call this.
+    /// Clients that can write, the suspects last. Only `restore --prefix` and `history` may call this.
     pub(crate) fn into_writers(mut self) -> Vec<Client> {
         self.answers.sort_by_key(|it| self.suspects.members.contains(&it.status.member));
         self.answers.into_iter().map(|it| it.reader.client).collect()

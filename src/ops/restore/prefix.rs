@@ -2,35 +2,33 @@
 //! shows the plan, asks, and then writes the plan in guarded batches.
 
 pub(crate) mod cluster;
+pub(crate) mod live;
 pub(crate) mod member;
-mod namespace;
+pub(crate) mod namespace;
+mod pages;
 pub(crate) mod plan;
 mod preview;
 pub(crate) mod report;
-pub(super) mod selection;
+pub(crate) mod selection;
+mod source;
 pub(crate) mod write;
 
-use std::{io, path::Path, time::Duration};
+use std::time::Duration;
 
-use backup::{KeyQuery, Scratch, SortedKeys, SpoolReader};
-use disk::Open;
+use backup::SpoolReader;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{
     cluster::{Cluster, Connection},
-    report::{Ending, Origin, Report},
+    report::{Ending, Report, SourceKind},
     selection::KeySelection,
+    source::{EarlierState, StateReader},
     write::Writer,
 };
 use super::RestoreRequest;
 use crate::{
     audit::{Audited, exit_status},
-    catalog::{
-        discover,
-        key_text::escape,
-        loss,
-        read_keys::{self, ExactState},
-    },
+    catalog::read_keys,
     endpoints::EndpointOptions,
     environment::Environment,
     outcome::{Failure, Outcome, USAGE},
@@ -59,19 +57,22 @@ pub(super) async fn restore(
     Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
 }
 
-/// Restores a prefix of a cluster that has no agents. The default state is the latest backup.
+/// Restores a prefix of a cluster that has no agents. With `--from`, the default state is the latest backup.
 pub async fn restore_by_endpoints(
     options: &EndpointOptions,
     arguments: &RestoreRequest,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
-    let has_source = arguments.source.from.is_some() || arguments.from_snapshot.is_some();
+    let has_source = arguments.source.from.is_some()
+        || arguments.from_snapshot.is_some()
+        || arguments.selector.revision.is_some();
     let Some(selection) = arguments.prefix.as_ref().filter(|_| has_source) else {
-        let text = "--endpoints needs --prefix or --namespace, and --from or --from-snapshot. To restore a whole cluster, run `etcd-manager backup export FILE --from DIR` and the commands that it prints";
+        let text = "--endpoints needs --prefix or --namespace, and --revision, --from or --from-snapshot. To restore a whole cluster, run `etcd-manager backup export FILE --from DIR` and the commands that it prints";
         return Err(Failure::new(USAGE, text));
     };
-    let connection = Box::pin(Connection::by_endpoints(options)).await?;
+    let mut connection = Box::pin(Connection::by_endpoints(options)).await?;
+    connection.member().await.map_err(|error| connection.unreadable(&error))?;
     let target = Target { name: format!("{:x}", connection.id), connection, managed: None };
     Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
 }
@@ -106,12 +107,10 @@ async fn restore_into(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
-    let (keys, scratch, mut origin) = match &arguments.from_snapshot {
-        Some(path) => read_file(path, &target, selection, arguments, environment, reporter)?,
-        None => Box::pin(read_backup(&target, selection, arguments, environment, reporter)).await?,
-    };
+    let mut reader = StateReader { target: &mut target, selection, arguments, environment };
+    let EarlierState { mut keys, scratch, mut origin } = Box::pin(reader.read(reporter)).await?;
     let (summary, writes, notes) = preview::preview(
-        keys,
+        &mut *keys,
         selection,
         arguments.overwrite,
         &mut target.connection,
@@ -120,8 +119,11 @@ async fn restore_into(
     )
     .await?;
     if summary.keys() == 0 {
-        let advice = match (origin.backup, &target.managed) {
-            (None, _) => "use an earlier snapshot",
+        let advice = match (origin.source, &target.managed) {
+            (SourceKind::Snapshot, _) => "use an earlier snapshot",
+            (SourceKind::Cluster, _) => {
+                "find the revision before the deletion with `etcd-manager history`"
+            }
             (_, None) => "pass an earlier backup from `etcd-manager backup list --from` to --id",
             _ => "find the revision before the deletion with `etcd-manager backup diff`",
         };
@@ -161,107 +163,6 @@ async fn restore_into(
     );
     audited.end(exit_status(&result), &counts, reporter).await;
     result
-}
-
-async fn read_backup(
-    target: &Target,
-    selection: &KeySelection,
-    arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<(SortedKeys, Scratch, Origin), Failure> {
-    let backups = discover::list_cluster_backups(&arguments.source, environment, reporter).await?;
-    let mut state = read_keys::locate(&backups, &arguments.selector, environment.clock.wall())?;
-    let spec = target.managed.as_ref().map(|it| &it.spec);
-    let scratch = read_keys::scratch(spec, state.bytes, environment)?;
-    reporter.start_progress(arguments.output);
-    let keys = state.read(selection.common_prefix(), &scratch, reporter)?;
-    for warning in loss::warnings(&backups.catalog, state.route.manifest.id) {
-        reporter.aside(&format!("warning: {warning}"));
-    }
-    Ok((keys, scratch, origin(selection, &state, target)))
-}
-
-fn read_file(
-    path: &Path,
-    target: &Target,
-    selection: &KeySelection,
-    arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<(SortedKeys, Scratch, Origin), Failure> {
-    let (disk, name) = (&*environment.disk, path.display());
-    if path.is_dir() {
-        let text = format!(
-            "--prefix needs a snapshot file, but {name} is a directory. Make one with `etcd-node image --data-dir DIR --out FILE`"
-        );
-        return Err(Failure::new(USAGE, text));
-    }
-    let invalid = |error: io::Error| Failure::new(USAGE, format!("cannot read {name}: {error}"));
-    let spec = target.managed.as_ref().map(|it| &it.spec);
-    let bytes = disk.open(path, Open::Read).and_then(|it| it.len()).map_err(invalid)?;
-    let scratch = read_keys::scratch(spec, bytes, environment)?;
-    reporter.start_progress(arguments.output);
-    reporter.step(format!("Reading {name}"));
-    let (facts, file) =
-        read_keys::open_snapshot(disk, path, &scratch, |_| arguments.skip_hash_check)
-            .map_err(invalid)?;
-    let query =
-        KeyQuery { revision: facts.revision, prefix: selection.common_prefix(), scratch: &scratch };
-    let mut progress = |records| reporter.update(&|| format!("{records} records"));
-    let keys = backup::snapshot_keys(file, path, query, &mut progress).map_err(|error| {
-        Failure::failed(format!("cannot read {name}: {}", base::ErrorChain(&error)))
-    })?;
-    let origin = Origin {
-        cluster: target.name.clone(),
-        prefix: escape(selection.common_prefix()),
-        prefixes: selection.prefixes.iter().map(|it| escape(&it.0)).collect(),
-        namespace: selection.namespace.clone(),
-        epoch: None,
-        revision: facts.revision,
-        at_ms: None,
-        backup: None,
-        verified: false,
-        notes: vec![
-            "Check that the file is of this cluster: a snapshot has no cluster ID.".to_owned(),
-        ],
-    };
-    Ok((keys, scratch, origin))
-}
-
-fn origin(selection: &KeySelection, state: &ExactState<'_>, target: &Target) -> Origin {
-    let manifest = state.route.manifest;
-    let mut notes: Vec<String> = state.note.iter().cloned().collect();
-    let lineage = target.managed.as_ref().map(|it| &it.lineage);
-    if let Some(source) = &manifest.unmanaged {
-        if source.id.get() != target.connection.id {
-            notes.push(format!("The backup belongs to another cluster (ID {}).", source.id));
-        }
-    } else if lineage.is_none() {
-        notes.push(format!("The backup belongs to the managed cluster {}.", manifest.cluster));
-    } else if lineage.is_some_and(|it| manifest.uuid != it.uuid.to_string()) {
-        notes.push(format!(
-            "The backup belongs to another cluster ({}, UUID {}).",
-            manifest.cluster, manifest.uuid
-        ));
-    } else if lineage.is_some_and(|it| state.epoch < it.epoch.get()) {
-        notes.push(format!(
-            "This state is from epoch {}. The cluster has been recovered or restored since.",
-            state.epoch
-        ));
-    }
-    Origin {
-        cluster: target.name.clone(),
-        prefix: escape(selection.common_prefix()),
-        prefixes: selection.prefixes.iter().map(|it| escape(&it.0)).collect(),
-        namespace: selection.namespace.clone(),
-        epoch: Some(state.epoch),
-        revision: state.revision,
-        at_ms: state.at_ms,
-        backup: Some(manifest.id),
-        verified: state.route.is_verified,
-        notes,
-    }
 }
 
 /// Writes batches until the plan is done, a signal arrives, the time is up or an error persists.

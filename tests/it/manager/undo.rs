@@ -178,6 +178,10 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     assert_eq!(first(&diff, "key")?["key"], r"/app/\x1b\xff'");
     let deletion = first(&diff, "deletion")?;
     assert_eq!([&deletion["keys"], &deletion["first_revision"]], [33, error]);
+    let history = json_lines(&managed, "history --prefix /app/", 0)?;
+    for field in ["keys", "prefix", "first_revision", "command"] {
+        assert_eq!(first(&history, "deletion")?[field], deletion[field]);
+    }
 
     let restore = format!("restore --prefix /app/ --revision {}", error - 1);
     let preview = json_lines(&managed, &format!("{restore} --dry-run"), 0)?;
@@ -264,6 +268,9 @@ fn invalid_arguments_are_refused_before_anything_is_read() -> Result<()> {
         ("restore --prefix /app/ --from-snapshot file --revision 3", "cannot be used with"),
         ("restore --prefix /app/ --revision 3 --again", "cannot be used with"),
         (r"restore --prefix /app\n --revision 3", "invalid escape"),
+        ("history", "<KEY>"),
+        ("history --prefix /app/ --values", "cannot be used with"),
+        ("history /app/a --since 30m", phrases::restore::EXPECTED_REVISION),
         ("backup diff --since yesterday", phrases::restore::EXPECTED_REVISION),
     ] {
         let output = run(&managed, line, 2)?;

@@ -4,7 +4,9 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use wire::agentpb::{CreateBackupRequest, RestartRequest, agent_client::AgentClient};
+use wire::agentpb::{
+    CreateBackupRequest, ReplayKeysRequest, RestartRequest, agent_client::AgentClient,
+};
 
 use super::{SOON, agent};
 use crate::harness::{
@@ -100,11 +102,16 @@ fn undo_from_the_workstation(hosts: &Hosts) -> Result<()> {
     run(hosts, &format!("{} --confirm many", command.trim_start_matches("etcd-manager ")))?;
     assert_eq!(hosts.etcdctl(&["get", "--prefix", "/shop/"])?.matches(SECRET).count(), 2);
     run(hosts, "backup export copy.db")?;
+    ensure!(!run(hosts, "history /shop/b")?.contains(SECRET));
+    let versions = run(hosts, "history /shop/b --values")?;
+    ensure!(versions.matches(SECRET).count() == 2 && versions.contains(lease), "{versions}");
     for (operation, text) in [
         ("apply", "sha256"),
         ("backup-diff", ""),
         ("restore-prefix", "2 created"),
         ("keys", "transaction"),
+        ("history", "--values"),
+        ("replay-keys", "with values"),
         ("backup-export", "copy.db"),
         ("read-backup", ".db.zst"),
     ] {
@@ -171,10 +178,14 @@ fn readers_see_no_values(hosts: &Hosts) -> Result<()> {
     ensure!(refused.code == 5 && refused.err.contains("API_PIN"), "{refused:?}");
     run(hosts, "spec --write")?;
 
-    for command in ["pause", "pause", "events --audit"] {
+    for command in ["pause", "pause", "events --audit", "history /shop/a"] {
         assert_eq!(as_reader(hosts, &format!("{command} --agent {}", agent(15)))?.code, 5);
     }
     assert_eq!(await_record(hosts, "pause", "denied", "CN=bob")?.len(), 1);
+    let replay = hosts.call((hosts.person("bob"), "client"), 15, async |channel| {
+        Ok(AgentClient::new(channel).replay_keys(ReplayKeysRequest::default()).await.err())
+    })?;
+    assert_eq!(replay.map(|status| status.code()), Some(tonic::Code::PermissionDenied));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! restart follows the table of tested applications, and also runs on stock etcd.
 
 mod control_plane;
+mod history;
 mod recipe;
 mod rescue;
 

@@ -2,6 +2,7 @@
 
 mod diagnosis;
 mod does_not_start;
+mod history;
 mod jobs;
 mod rescue;
 

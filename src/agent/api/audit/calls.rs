@@ -66,6 +66,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("Shutdown", "agent-shutdown", Operation(Status, no_details)),
     ("AdmitWrites", "admit-writes", Repeated(|it| Some(decode::<pb::AdmitWritesRequest>(it).event).filter(|event| !event.is_empty()))),
     ("Keys", "keys", Repeated(keys)),
+    ("ReplayKeys", "replay-keys", Repeated(replay)),
     ("ReadBackupFile", "read-backup", Repeated(backup_file)),
     ("StageSnapshot", "upload-snapshot", Repeated(upload)),
     ("BuildSnapshot", "build-snapshot", Repeated(no_details)),
@@ -217,6 +218,12 @@ fn keys(message: &[u8]) -> Option<String> {
         KeyCall::GrantLease(_) => "grant a lease",
     };
     Some(details.to_owned())
+}
+
+fn replay(message: &[u8]) -> Option<String> {
+    let query = decode::<pb::ReplayKeysRequest>(message).query?;
+    let revisions = format!("from revision {} to {}", query.after, query.until);
+    Some(list(&[(true, &revisions), (query.with_values, "with values")]))
 }
 
 /// One command may read thousands of deltas, so they share a description.

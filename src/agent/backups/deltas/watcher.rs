@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use backup::{Backlog, BacklogError, Recording, RecordingError, RevisionTooLarge, leases_of};
-use client::{Client, ClientError, Watch};
+use client::{Client, ClientError, STOCK_CATCH_UP_MAX, Watch};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -27,9 +27,6 @@ use crate::{backups::POLL_INTERVAL, cluster::AgentContext};
 const FLUSH_BYTES: usize = 8 << 20;
 /// While the buffer is larger, the watch is not read.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
-/// The most revisions that are fetched from the history of a stock etcd. It sends 1,000 at a time, and for each batch reads all the
-/// remaining ones under its store lock. `etcd-node` reads each revision once and needs no limit.
-const CATCH_UP_MAX: i64 = 50_000;
 /// A watch that is behind and delivers nothing for this long is replaced. The time doubles for each replacement that does not catch
 /// up either, because etcd sends nothing until it has prepared a whole revision, however large.
 const STALL_MIN: Duration = Duration::from_secs(10);
@@ -236,7 +233,7 @@ impl<'a> Watcher<'a> {
         let behind = revision - self.revision();
         Ok(if revision < recorded {
             Err(Break::WentBack(revision))
-        } else if is_stock && behind > CATCH_UP_MAX {
+        } else if is_stock && behind > STOCK_CATCH_UP_MAX {
             Err(Break::FarBehind(behind))
         } else {
             Ok(Checkpoint { at_ms, revision })

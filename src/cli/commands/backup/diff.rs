@@ -13,7 +13,7 @@ use ops::{
     catalog::{
         deletions::Deletions,
         discover::{ClusterBackups, list_cluster_backups, spec_of},
-        key_text::{Prefix, escape},
+        key_text::Prefix,
         net_change::{self, NetChange},
         read_keys::{self, ExactState},
         restore_point::{OptionNames, RestorePointSelector, moment},
@@ -25,12 +25,13 @@ use ops::{
 };
 use spec::ClusterSpec;
 
-use crate::options::{BackupSourceArgs, output_format, parsed::Parsed};
+use crate::{
+    options::{BackupSourceArgs, output_format, parsed::Parsed},
+    revisions::{self, RECENT_REVISIONS, RevisionSource, Timeline},
+};
 
 /// Without `--since`, the comparison starts at least this far back if backups do. It is the default of `keep-deltas`.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
-/// Revisions that are listed without `--all`.
-const RECENT_REVISIONS: usize = 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct Diff {
@@ -173,7 +174,7 @@ pub(crate) async fn diff(
     print::net(&net, reporter);
     let history = comparison.list_revisions(reporter);
     comparison.suggest_restores(history, &net, reporter);
-    print::end(reporter);
+    revisions::end(reporter);
     Ok(Outcome::Done)
 }
 
@@ -275,7 +276,7 @@ impl<'a> Comparison<'a> {
         let (after, until) = (self.since.revision, self.until.revision);
         let window = Window { epoch: self.until.epoch, after, until, prefix: self.prefix };
         let (mut recent, mut omitted, mut table) =
-            (VecDeque::new(), 0, print::Timeline::up_to(until));
+            (VecDeque::new(), 0, Timeline::new(RevisionSource::Backups, until));
         let catalog = &self.cluster_backups.catalog;
         let mut observe = |entry: &Activity| {
             match entry {
@@ -304,7 +305,7 @@ impl<'a> Comparison<'a> {
             reporter.metered(catalog.meter(), |_| catalog.activity(window, &mut keep));
         }
         recent.iter().for_each(|entry| table.entry(entry, reporter));
-        print::omitted(omitted, reporter);
+        revisions::omitted(omitted, reporter);
         history
     }
 
@@ -315,7 +316,13 @@ impl<'a> Comparison<'a> {
             let command = self.is_restorable(before).then(|| {
                 self.restore_command(&deletion.keys.prefix, &["--revision", &before.to_string()])
             });
-            print::deletion(rank, deletion, command.as_deref(), reporter);
+            revisions::deletion(
+                RevisionSource::Backups,
+                rank,
+                deletion,
+                command.as_deref(),
+                reporter,
+            );
         }
         // Deletions in a gap, or scattered ones, are only visible in the net change.
         if net.deleted.count > largest.iter().map(|it| it.keys.count).sum::<u64>() {
@@ -342,20 +349,13 @@ impl<'a> Comparison<'a> {
     }
 
     fn restore_command(&self, prefix: &[u8], point: &[&str]) -> String {
-        let prefix = escape(prefix);
-        let separator = if prefix.starts_with('-') { '=' } else { ' ' };
-        let mut source = self.arguments.source.arguments();
+        let mut options = Vec::from_iter(point.iter().map(|it| (*it).to_owned()));
+        options.extend(self.arguments.source.arguments());
         let job = self.until.route.manifest.unmanaged.as_ref().and_then(|it| it.job.as_ref());
         if let Some(job) = job.filter(|it| !it.endpoints.is_empty()) {
-            source.extend(["--endpoints".to_owned(), job.endpoints.join(",")]);
+            options.extend(["--endpoints".to_owned(), job.endpoints.join(",")]);
         }
-        let words =
-            point.iter().copied().chain(source.iter().map(String::as_str)).map(base::shell::word);
-        format!(
-            "etcd-manager restore --prefix{separator}{} {}",
-            base::shell::word(&prefix),
-            words.collect::<Vec<_>>().join(" ")
-        )
+        revisions::restore_command(prefix, &options)
     }
 }
 

@@ -1,8 +1,9 @@
-//! The connection of `restore --prefix` and `migrate-v2` to the running cluster. It checks the cluster ID of each member
+//! The connection of `restore --prefix`, `history` and `migrate-v2` to the running cluster. It checks the cluster ID of each member
 //! before using it, and moves to the next member after a transient error.
 
 use std::{collections::BTreeSet, fs::File, path::Path, time::Duration};
 
+use agent::StatusReport;
 use client::{Advice, Client, ClientError, ClientOptions, Rejection};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use spec::{ClusterSpec, Launch, Lineage};
@@ -35,6 +36,12 @@ pub(crate) enum ClusterError {
     WrongCluster { endpoint: String, found: u64, expected: u64 },
     #[error("a member returned an inconsistent response")]
     Inconsistent,
+}
+
+impl ClusterError {
+    pub(crate) fn is(&self, rejection: Rejection) -> bool {
+        matches!(self, Self::Client(error) if error.rejection() == Some(rejection))
+    }
 }
 
 /// A managed cluster, with its applied spec.
@@ -79,8 +86,21 @@ impl Cluster {
             let text = "nothing was written: a recovery is in progress. Run `etcd-manager recover` to follow it";
             return Err(Failure::new(REFUSED, text));
         }
-        let id = status.cluster_id.filter(|_| !status.awaits_restore);
-        let id = id.and_then(|id| u64::from_str_radix(&id, 16).ok());
+        let mut cluster = Box::pin(Self::of(agent, &status, environment)).await?;
+        cluster.admit(String::new()).await?;
+        let member = cluster.connection.member().await;
+        member.map_err(|error| cluster.connection.unreadable(&error))?;
+        Ok(cluster)
+    }
+
+    /// Contacts no member yet, and does not check that keys may be written.
+    pub(crate) async fn of(
+        mut agent: AgentClient<Channel>,
+        status: &StatusReport,
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
+        let id = status.cluster_id.as_deref().filter(|_| !status.awaits_restore);
+        let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
         let (lineage, applied_spec) =
             (connect::lineage(&mut agent).await?, connect::applied_spec(&mut agent, "").await?);
         let (Some(id), Some(lineage), Some(applied_spec)) = (id, lineage, applied_spec) else {
@@ -100,11 +120,7 @@ impl Cluster {
             is_identified: false,
             failing_since: None,
         };
-        let mut cluster = Self { spec, lineage, agent, connection };
-        cluster.admit(String::new()).await?;
-        let member = cluster.connection.member().await;
-        member.map_err(|error| cluster.connection.unreadable(&error))?;
-        Ok(cluster)
+        Ok(Self { spec, lineage, agent, connection })
     }
 
     /// Asks the agents whether keys may be written now. They record `event`, unless it is empty.
@@ -125,31 +141,33 @@ impl Cluster {
 
 impl Connection {
     /// Assumes etcd's default request limits. The writer lowers them if a member rejects a batch.
-    pub(super) async fn by_endpoints(options: &EndpointOptions) -> Result<Self, Failure> {
+    pub(crate) async fn by_endpoints(options: &EndpointOptions) -> Result<Self, Failure> {
         let view = Box::pin(ClusterView::connect(options)).await?;
         let direct = |it: Client| Member::Direct(it.with_request_timeout(REQUEST_TIMEOUT));
-        let mut connection = Self {
+        Ok(Self {
             limits: BatchLimits::of(&[]),
             is_managed: false,
             id: view.id.get(),
             members: view.into_writers().into_iter().map(direct).collect(),
             is_identified: false,
             failing_since: None,
-        };
-        let member = connection.member().await;
-        member.map_err(|error| connection.unreadable(&error))?;
-        Ok(connection)
+        })
     }
 
     /// A failure before the first write.
     pub(super) fn unreadable(&self, error: &ClusterError) -> Failure {
+        self.failure(error, " Nothing was written.")
+    }
+
+    /// `effect` follows the cause, and is empty or starts with a space.
+    pub(crate) fn failure(&self, error: &ClusterError, effect: &str) -> Failure {
         let (cause, option) = match error {
             _ if self.is_managed => (error.to_string(), ""),
             ClusterError::Client(error) => (describe(error), " --endpoints URLS"),
             _ => (error.to_string(), " --endpoints URLS"),
         };
         Failure::failed(format!(
-            "cannot read from the cluster: {cause}. Nothing was written. Check `etcd-manager status{option}`, then run the command again."
+            "cannot read from the cluster: {cause}.{effect} Check `etcd-manager status{option}`, then run the command again."
         ))
     }
 

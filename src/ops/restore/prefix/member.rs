@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ClientError};
-use tonic::{Code, transport::Channel};
+use client::{Client, ClientError, Replay};
+use tonic::{Code, Status, Streaming, transport::Channel};
 use wire::{
-    agentpb::{KeysRequest, KeysResponse, agent_client::AgentClient, keys_request::Call},
+    agentpb::{
+        KeysRequest, KeysResponse, ReplayBatch, ReplayKeysRequest, ReplayQuery,
+        agent_client::AgentClient, keys_request::Call,
+    },
     etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse},
 };
 
@@ -53,6 +56,17 @@ impl Member {
         }
     }
 
+    pub(crate) async fn replay(&self, query: ReplayQuery) -> Result<Changes, ClientError> {
+        Ok(match self {
+            Self::Direct(client) => {
+                Changes::Direct(Box::new(Box::pin(client.replay(query)).await?))
+            }
+            Self::Relayed(relay) => {
+                Changes::Relayed(relay.clone(), Box::new(relay.replay(query).await?))
+            }
+        })
+    }
+
     pub(crate) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, ClientError> {
         match self {
             Self::Direct(client) => client.txn(txn).await,
@@ -84,20 +98,52 @@ impl Member {
     }
 }
 
+/// The changes that [`Member::replay`] returns.
+pub(crate) enum Changes {
+    Direct(Box<Replay>),
+    Relayed(Box<Relay>, Box<Streaming<ReplayBatch>>),
+}
+
+impl Changes {
+    pub(crate) async fn next(&mut self) -> Result<Option<ReplayBatch>, ClientError> {
+        match self {
+            Self::Direct(replay) => replay.next().await,
+            Self::Relayed(relay, batches) => relay.within(batches.message()).await,
+        }
+    }
+}
+
 impl Relay {
     async fn call<T>(
         &self,
         request: Call,
         result: fn(KeysResponse) -> Option<T>,
     ) -> Result<T, ClientError> {
-        let (mut agent, endpoint, call) = (self.agent.clone(), self.node.clone(), CALL);
+        let mut agent = self.agent.clone();
         let request = KeysRequest { node: self.node.clone(), call: Some(request) };
-        match tokio::time::timeout(RELAY_TIMEOUT, Box::pin(agent.keys(request))).await {
-            Ok(Ok(response)) => result(response.into_inner()).ok_or(ClientError::Malformed {
-                call,
-                endpoint,
-                field: "result",
-            }),
+        let response = self.within(Box::pin(agent.keys(request))).await?;
+        result(response.into_inner()).ok_or_else(|| ClientError::Malformed {
+            call: CALL,
+            endpoint: self.node.clone(),
+            field: "result",
+        })
+    }
+
+    async fn replay(&self, query: ReplayQuery) -> Result<Streaming<ReplayBatch>, ClientError> {
+        // Only a single value can make a batch large, and the member's `max-request-bytes` limits that.
+        let mut agent = self.agent.clone().max_decoding_message_size(usize::MAX);
+        let request = ReplayKeysRequest { node: self.node.clone(), query: Some(query) };
+        Ok(self.within(Box::pin(agent.replay_keys(request))).await?.into_inner())
+    }
+
+    /// Waits for the agent, and turns its error into that of a direct call.
+    async fn within<T>(
+        &self,
+        response: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, ClientError> {
+        let (endpoint, call) = (self.node.clone(), CALL);
+        match tokio::time::timeout(RELAY_TIMEOUT, response).await {
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
                 Err(ClientError::Lost {
                     call,

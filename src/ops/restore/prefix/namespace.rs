@@ -73,7 +73,7 @@ impl<'a> NamespaceSurvey<'a> {
             return Err(Failure::new(
                 USAGE,
                 format!(
-                    "the selected state has no active namespace {name} under {REGISTRY}; nothing was written. Check the name, or select a state before the deletion with --id or --revision. `etcd-manager backup list` shows the backups; give it the same --from, if any"
+                    "the selected state has no active namespace {name} under {REGISTRY}; nothing was written. Check the name, or select a state before the deletion with --id or --revision. `etcd-manager backup list` shows the backups; give it the same --from, if any. Without a backup, `etcd-manager history {REGISTRY}namespaces/NAME` finds the revision"
                 ),
             ));
         }
@@ -114,7 +114,7 @@ async fn current(cluster: &mut Connection, key: &Bytes) -> Result<Option<Bytes>,
     Ok(found.map_err(|error| cluster.unreadable(&error))?.kvs.pop().map(|it| it.value))
 }
 
-fn is_terminating(namespace: &[u8]) -> bool {
+pub(crate) fn is_terminating(namespace: &[u8]) -> bool {
     has_field(namespace, "Terminating")
 }
 

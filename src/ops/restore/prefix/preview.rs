@@ -5,31 +5,31 @@ use std::{
     io,
 };
 
-use backup::{Scratch, SortedKeys, Spool, SpoolReader};
-use client::Rejection;
+use backup::{Scratch, Spool, SpoolReader};
 use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use super::{
     cluster::{ClusterError, Connection},
     namespace::NamespaceSurvey,
+    pages::{Pager, size},
     plan::{self, Current, OnChange, Summary},
     report::print_key,
     selection::KeySelection,
 };
-use crate::{catalog::read_keys::scratch_failed, outcome::Failure, reporter::Reporter};
+use crate::{
+    catalog::{net_change::PairStream, read_keys::scratch_failed},
+    outcome::Failure,
+    reporter::Reporter,
+};
 
-/// Size of a chunk of earlier keys, and the intended size of a page of current ones.
+/// Size of a chunk of earlier keys.
 const CHUNK_KEYS: usize = 2000;
 const CHUNK_BYTES: usize = 4 << 20;
-/// Pages start small because the size of the current values is unknown.
-const FIRST_PAGE_KEYS: usize = 16;
-/// A larger page is requested again with fewer keys.
-const PAGE_BYTES_MAX: usize = 32 << 20;
 const CACHED_LEASES_MAX: usize = 100_000;
 
 /// Returns the summary, the planned writes in key order, and notes for the plan.
 pub(super) async fn preview(
-    mut keys: SortedKeys,
+    keys: &mut PairStream<'_>,
     selection: &KeySelection,
     overwrite: bool,
     cluster: &mut Connection,
@@ -38,7 +38,8 @@ pub(super) async fn preview(
 ) -> Result<(Summary, SpoolReader, Vec<String>), Failure> {
     let on_change = if overwrite { OnChange::Overwrite } else { OnChange::Keep };
     let failed = |error: io::Error| scratch_failed(scratch, &error);
-    let mut reader = Reader { cluster, page_keys: FIRST_PAGE_KEYS, has_expired: BTreeMap::new() };
+    let mut reader =
+        Reader { cluster, pager: Pager::new(CHUNK_KEYS), has_expired: BTreeMap::new() };
     let (mut summary, mut writes) = (Summary::default(), Spool::new(scratch).map_err(failed)?);
     reporter.step("Comparing with the cluster".to_owned());
     let mut survey = NamespaceSurvey::new(selection);
@@ -51,7 +52,7 @@ pub(super) async fn preview(
             }
             selection.contains(&pair.key)
         };
-        let (chunk, is_last) = next_chunk(&mut keys, select).map_err(failed)?;
+        let (chunk, is_last) = next_chunk(keys, select).map_err(failed)?;
         let current =
             reader.current(&chunk).await.map_err(|error| reader.cluster.unreadable(&error))?;
         reader
@@ -85,12 +86,12 @@ pub(super) async fn preview(
 
 /// Returns the next keys, and whether they are the last.
 fn next_chunk(
-    keys: &mut SortedKeys,
+    keys: &mut PairStream<'_>,
     mut select: impl FnMut(&KeyValue) -> bool,
 ) -> io::Result<(Vec<KeyValue>, bool)> {
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     while chunk.len() < CHUNK_KEYS && bytes < CHUNK_BYTES {
-        let Some(pair) = keys.next_pair()? else { return Ok((chunk, true)) };
+        let Some(pair) = keys()? else { return Ok((chunk, true)) };
         if select(&pair) {
             bytes += size(&pair);
             chunk.push(pair);
@@ -99,14 +100,9 @@ fn next_chunk(
     Ok((chunk, false))
 }
 
-fn size(pair: &KeyValue) -> usize {
-    pair.key.len() + pair.value.len()
-}
-
 struct Reader<'a> {
     cluster: &'a mut Connection,
-    /// The limit of the next range request.
-    page_keys: usize,
+    pager: Pager,
     has_expired: BTreeMap<i64, bool>,
 }
 
@@ -115,36 +111,17 @@ impl Reader<'_> {
     async fn current(&mut self, chunk: &[KeyValue]) -> Result<Vec<Current>, ClusterError> {
         let mut current = Vec::with_capacity(chunk.len());
         while let (Some(first), Some(last)) = (chunk.get(current.len()), chunk.last()) {
-            let request = RangeRequest {
+            let range = RangeRequest {
                 key: first.key.clone(),
                 range_end: [&last.key[..], &[0]].concat().into(),
-                limit: i64::try_from(self.page_keys).unwrap_or(1),
                 ..RangeRequest::default()
             };
-            let bytes_max = if self.page_keys == 1 { usize::MAX } else { PAGE_BYTES_MAX };
-            let read = self
-                .cluster
-                .read(async |member| member.range_within(request.clone(), bytes_max).await);
-            let page = match read.await {
-                Err(ClusterError::Client(error))
-                    if error.rejection() == Some(Rejection::TooLarge) && self.page_keys > 1 =>
-                {
-                    self.page_keys = self.page_keys.div_ceil(8);
-                    continue;
-                }
-                page => page?,
-            };
+            let page = self.pager.read(self.cluster, &range).await?;
             let compared = plan::compare(&chunk[current.len()..], &page);
             if compared.is_empty() {
                 return Err(ClusterError::Inconsistent);
             }
             current.extend(compared);
-            if let Some(average) =
-                page.kvs.iter().map(size).sum::<usize>().checked_div(page.kvs.len())
-            {
-                self.page_keys =
-                    (CHUNK_BYTES / average.max(1)).clamp(1, CHUNK_KEYS).min(4 * self.page_keys);
-            }
         }
         Ok(current)
     }

@@ -19,6 +19,15 @@ use crate::{
 
 const RESUME: &str = "Run the same command again to resume.";
 
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum SourceKind {
+    Backup,
+    Snapshot,
+    /// The running cluster's own history.
+    Cluster,
+}
+
 /// The state that is restored.
 #[derive(Debug, Serialize)]
 pub(super) struct Origin {
@@ -28,7 +37,8 @@ pub(super) struct Origin {
     pub(super) prefix: String,
     pub(super) prefixes: Vec<String>,
     pub(super) namespace: Option<String>,
-    /// `None` for a snapshot file, like `backup`.
+    pub(super) source: SourceKind,
+    /// `None` unless the source is a backup, like `backup`.
     pub(super) epoch: Option<u64>,
     pub(super) revision: i64,
     pub(super) at_ms: Option<u64>,
@@ -171,10 +181,11 @@ pub(super) fn print_plan(
     let Origin { cluster, revision, backup, .. } = origin;
     let time = origin.at_ms.map(|at_ms| format!(" ({})", timestamp(at_ms))).unwrap_or_default();
     let verified = if origin.verified { "verified" } else { "NOT verified" };
-    let basis = backup.map_or_else(
-        || "from a snapshot file".to_owned(),
-        |backup| format!("based on backup {backup} ({verified})"),
-    );
+    let basis = match (backup, origin.source) {
+        (Some(backup), _) => format!("based on backup {backup} ({verified})"),
+        (None, SourceKind::Cluster) => "read from etcd's own history".to_owned(),
+        (None, _) => "from a snapshot file".to_owned(),
+    };
     reporter.aside(&format!("Source: revision {revision}{time}, {basis}"));
     origin.notes.iter().for_each(|note| reporter.aside(note));
     reporter.aside(&format!(

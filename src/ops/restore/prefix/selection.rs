@@ -19,10 +19,22 @@ pub struct KeySelection {
 impl KeySelection {
     /// The longest prefix that all selected keys have.
     pub(super) fn common_prefix(&self) -> &[u8] {
-        let registry = self.namespace.iter().map(|_| REGISTRY.as_bytes());
-        let all = self.prefixes.iter().map(|it| it.0.as_slice()).chain(registry);
-        all.reduce(|one, other| &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()])
+        self.all_prefixes()
+            .reduce(|one, other| &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()])
             .unwrap_or_default()
+    }
+
+    /// The fewest prefixes that cover all selected keys, in key order.
+    pub(super) fn disjoint_prefixes(&self) -> Vec<&[u8]> {
+        let mut all = Vec::from_iter(self.all_prefixes());
+        all.sort_unstable();
+        all.dedup_by(|later, earlier| later.starts_with(earlier));
+        all
+    }
+
+    fn all_prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        let registry = self.namespace.iter().map(|_| REGISTRY.as_bytes());
+        self.prefixes.iter().map(|it| it.0.as_slice()).chain(registry)
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -53,6 +65,13 @@ pub(super) fn namespace_of(key: &[u8]) -> Option<&str> {
         [resource, name, _] if !resource.contains('.') => Some(name),
         _ => None,
     }
+}
+
+/// The name of the Kubernetes namespace whose own object has this key.
+pub fn namespace_named_by(key: &[u8]) -> Option<&str> {
+    let is_legal = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit() || it == '-';
+    let name = str::from_utf8(key).ok()?.strip_prefix(REGISTRY)?.strip_prefix("namespaces/")?;
+    (name.starts_with(|it| it != '-') && name.chars().all(is_legal)).then_some(name)
 }
 
 #[cfg(test)]

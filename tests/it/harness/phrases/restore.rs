@@ -64,3 +64,8 @@ pub(crate) fn cluster_is_new(name: impl Display) -> String {
 }
 pub(crate) const COMMAND_LOST: &str = "the command did not answer";
 pub(crate) const BEING_PREPARED: &str = "restore is being prepared";
+pub(crate) const COMPACTED_MEANWHILE: &str = "was compacted during the read";
+
+pub(crate) fn oldest_readable(revision: impl Display) -> String {
+    format!("the oldest readable revision is {revision}")
+}

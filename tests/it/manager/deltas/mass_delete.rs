@@ -29,7 +29,7 @@ impl AgentMemory {
         Self::read(managed.status()?["agent"]["pid"].as_u64().context("the agent's pid")?)
     }
 
-    fn read(pid: u64) -> Result<Self> {
+    pub(crate) fn read(pid: u64) -> Result<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let kib = |name: &'static str| -> Result<u64> {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).context(name)?;

@@ -13,7 +13,7 @@ use nix::{
     unistd::Pid,
 };
 use serde_json::{Value, json};
-use wire::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest};
+use wire::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest};
 
 use super::{BACKUP, SOON, await_revision, counts, delete_app, grant, keys, put, run, start};
 use crate::harness::{
@@ -126,6 +126,29 @@ async fn concurrent_writers_win(kind: Kind) -> Result<()> {
 async fn concurrent_writers_win_and_the_rest_of_the_batch_is_written() -> Result<()> {
     concurrent_writers_win(Kind::Ours).await?;
     concurrent_writers_win(Kind::Real37).await
+}
+
+#[tokio::test]
+async fn keys_that_no_backup_has_survive_a_compaction_at_the_question() -> Result<()> {
+    let managed = Managed::new(1, "[backup]\nto = \"backups\"\ndeltas = false\nverify = false\n")?;
+    managed.ended(&["apply"], 0)?;
+    await_revision(&managed, 1)?;
+    let mut api = Api::with_timeout(&managed.urls()[0], SOON)?;
+    let restore = format!("restore --prefix /app/ --revision {}", api.put("/app/a", "old").await?);
+    let (expected, revision) = (keys(&mut api).await?, delete_app(&mut api).await?);
+    let mut prompt = Prompt::open(&managed, &restore)?;
+    prompt.await_output(r#""source":"cluster""#)?;
+    api.kv.compact(CompactionRequest { revision, physical: true }).await?;
+    prompt.confirm()?;
+    prompt.finish(0)?;
+    assert_eq!(keys(&mut api).await?, expected);
+    let refused = run(&managed, &restore, 2)?;
+    let has_backup = refused.contains("--id ");
+    ensure!(
+        has_backup && refused.contains(&phrases::restore::oldest_readable(revision)),
+        "{refused}"
+    );
+    Ok(())
 }
 
 #[tokio::test]

@@ -1,0 +1,172 @@
+//! Reads what changed from a running cluster's own history, for `history`. It uses the connection of `restore --prefix`, and writes
+//! nothing.
+
+mod earlier_version;
+mod span;
+
+use std::path::Path;
+
+use client::{ClientError, Rejection, STOCK_CATCH_UP_MAX};
+use tonic::{Code, transport::Channel};
+use wire::{
+    agentpb::{HelloRequest, KeyChange, ReplayQuery, agent_client::AgentClient},
+    etcdserverpb::RangeRequest,
+};
+
+pub use self::{
+    earlier_version::{EarlierVersion, VersionTracker},
+    span::Span,
+};
+pub use crate::restore::prefix::{live::Retained, selection::namespace_named_by};
+use crate::{
+    connect::{self, options::AgentOptions},
+    endpoints::EndpointOptions,
+    environment::Environment,
+    outcome::{Failure, REFUSED, USAGE},
+    reporter::Reporter,
+    restore::prefix::{
+        cluster::{Cluster, ClusterError, Connection},
+        live::under,
+    },
+};
+
+/// Receives each change, in revision order.
+pub type Visit<'a> = dyn FnMut(KeyChange, &mut dyn Reporter) + 'a;
+
+/// A cluster whose history can be read.
+pub struct HistoryReader {
+    connection: Connection,
+    /// `None` for an unmanaged cluster.
+    pub agent: Option<AgentClient<Channel>>,
+    /// The most revisions to read without `--since`.
+    pub revisions_max: i64,
+}
+
+impl std::fmt::Debug for HistoryReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HistoryReader").finish_non_exhaustive()
+    }
+}
+
+impl HistoryReader {
+    pub async fn managed(
+        file: &Path,
+        agent_options: &AgentOptions,
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
+        let mut agent = connect::agent_for(file, agent_options).await?;
+        let status = connect::status(&mut agent).await?;
+        let Cluster { spec, lineage, agent, connection } =
+            Box::pin(Cluster::of(agent, &status, environment)).await?;
+        let binary = |node| spec::launch(&spec, node, &lineage, &environment.manager).binary;
+        let has_stock = spec.nodes.iter().any(|node| !binary(node).ends_with("etcd-node"));
+        let revisions_max = if has_stock { STOCK_CATCH_UP_MAX } else { i64::MAX };
+        Ok(Self { connection, agent: Some(agent), revisions_max })
+    }
+
+    /// Treats every server as a stock etcd.
+    pub async fn by_endpoints(options: &EndpointOptions) -> Result<Self, Failure> {
+        let connection = Box::pin(Connection::by_endpoints(options)).await?;
+        Ok(Self { connection, agent: None, revisions_max: STOCK_CATCH_UP_MAX })
+    }
+
+    pub async fn retained(&mut self) -> Result<Retained, Failure> {
+        match Box::pin(Retained::find(&mut self.connection)).await {
+            Ok(retained) => Ok(retained),
+            Err(error) => Err(self.failure(&error).await),
+        }
+    }
+
+    /// Visits the changes that `query` selects. If this fails, later changes are missing.
+    pub async fn replay(
+        &mut self,
+        query: &ReplayQuery,
+        reporter: &mut dyn Reporter,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Failure> {
+        reporter.step("Reading revisions".to_owned());
+        match Box::pin(self.try_replay(query, reporter, visit)).await {
+            Ok(()) => Ok(()),
+            Err(error) if error.is(Rejection::Compacted) => {
+                let oldest = self.retained().await?.oldest;
+                let text = format!(
+                    "the history was compacted during the read: the oldest readable revision is now {oldest}. Run the command again to read what is left."
+                );
+                Err(Failure::new(USAGE, text))
+            }
+            Err(error) => Err(self.failure(&error).await),
+        }
+    }
+
+    /// Whether the key exists now.
+    pub async fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let range = RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() };
+        match self.first_key(range).await {
+            Ok(found) => Ok(found.is_some()),
+            Err(error) => Err(self.failure(&error).await),
+        }
+    }
+
+    /// Another key that `--prefix key` selects at `revision`. A compacted revision has none.
+    pub async fn longer_key(
+        &mut self,
+        key: &[u8],
+        revision: i64,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let range = RangeRequest { key: [key, &[0]].concat().into(), revision, ..under(key) };
+        match self.first_key(range).await {
+            Ok(found) => Ok(found),
+            Err(error) if error.is(Rejection::Compacted) => Ok(None),
+            Err(error) => Err(self.failure(&error).await),
+        }
+    }
+
+    async fn first_key(&mut self, range: RangeRequest) -> Result<Option<Vec<u8>>, ClusterError> {
+        let range = RangeRequest { limit: 1, keys_only: true, ..range };
+        let connection = &mut self.connection;
+        let read = connection.read(async |it| it.range_within(range.clone(), usize::MAX).await);
+        Ok(Box::pin(read).await?.kvs.pop().map(|pair| pair.key.to_vec()))
+    }
+
+    async fn try_replay(
+        &mut self,
+        query: &ReplayQuery,
+        reporter: &mut dyn Reporter,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), ClusterError> {
+        let open = self.connection.read(async |it| Box::pin(it.replay(query.clone())).await);
+        let mut changes = Box::pin(open).await?;
+        while let Some(batch) = Box::pin(changes.next()).await? {
+            batch.changes.into_iter().for_each(|change| visit(change, reporter));
+            reporter.update(&|| format!("revision {} of {}", batch.revision, query.until));
+        }
+        Ok(())
+    }
+
+    async fn failure(&mut self, error: &ClusterError) -> Failure {
+        let relay = self.agent.as_mut().filter(|_| self.connection.is_relayed());
+        match (error, relay) {
+            (
+                ClusterError::Client(ClientError::Refused { code: Code::Unimplemented, .. }),
+                Some(agent),
+            ) => {
+                let hello = Box::pin(agent.hello(HelloRequest {})).await.ok();
+                let host = hello.map(|it| it.into_inner().host).filter(|it| !it.is_empty());
+                let host = base::layout::printable(host.as_deref().unwrap_or("this machine"));
+                let text = format!(
+                    "the agent on {host} is too old to read etcd's history. Upgrade it, run the command as root on a host of the cluster, or pass --endpoints and credentials for etcd"
+                );
+                Failure::new(REFUSED, text)
+            }
+            (
+                ClusterError::Client(ClientError::Refused {
+                    code: Code::PermissionDenied,
+                    message,
+                    ..
+                }),
+                Some(_),
+            ) => Failure::new(REFUSED, format!("cannot read etcd's history: {message}")),
+            _ => self.connection.failure(error, ""),
+        }
+    }
+}
