@@ -18,7 +18,8 @@ use crate::{
 };
 
 const VALUES_MB: u64 = 300;
-const MEMORY_KIB_MAX: i64 = 100 << 10;
+/// An unoptimised program needs about half of this.
+const MEMORY_KIB_MAX: i64 = 200 << 10;
 
 fn run(hosts: &Hosts, command: &str) -> Result<String> {
     hosts.succeed(&Vec::from_iter(command.split(' ')))

@@ -41,9 +41,13 @@ pub(super) async fn show(
     summary.close_revision(reporter);
     summary.recent.rows.iter().for_each(|entry| summary.table.entry(entry, reporter));
     end_table(is_empty, summary.recent.omitted, reporter);
+    let namespaces = std::mem::take(&mut summary.namespaces.rows);
     if summary.deleted.count > 0 {
         let oldest = reader.retained().await?.oldest;
         summary.suggest_restores(arguments, oldest, reporter);
+    }
+    for (revision, key) in namespaces {
+        print_namespace(arguments, revision, &key, reporter);
     }
     Ok(())
 }
@@ -58,8 +62,8 @@ struct Summary {
     deletions: Deletions,
     deleted: KeyGroup,
     first_deletion: Option<i64>,
-    /// The deletions of the keys of Kubernetes namespaces.
-    namespaces: Recent<KeyChange>,
+    /// The revision and the key of each deleted Kubernetes namespace. They are in no other tally.
+    namespaces: Recent<(i64, Vec<u8>)>,
 }
 
 impl Summary {
@@ -70,20 +74,23 @@ impl Summary {
         }
         let open =
             self.open.get_or_insert_with(|| RevisionActivity { revision, ..Default::default() });
-        if !change.is_deletion {
-            return open.puts.add(key, 1);
-        }
-        open.deletes.add(key, 1);
-        self.deleted.add(key, 1);
-        self.first_deletion.get_or_insert(revision);
-        if namespace_named_by(key).is_some() {
-            self.namespaces.push(change.clone());
-        }
+        let group = if change.is_deletion { &mut open.deletes } else { &mut open.puts };
+        group.add(key, 1);
     }
 
     fn close_revision(&mut self, reporter: &mut dyn Reporter) {
         let Some(activity) = self.open.take() else { return };
-        self.deletions.observe(&activity);
+        let (revision, deletes) = (activity.revision, &activity.deletes);
+        if deletes.count == 1 && namespace_named_by(&deletes.prefix).is_some() {
+            // The preceding state has only an empty, terminating namespace.
+            self.namespaces.push((revision, deletes.prefix.clone()));
+        } else {
+            self.deletions.observe(&activity);
+            if deletes.count > 0 {
+                self.deleted.add(&deletes.prefix, deletes.count);
+                self.first_deletion.get_or_insert(revision);
+            }
+        }
         let entry = Activity::Revision(activity);
         if self.lists_all { self.table.entry(&entry, reporter) } else { self.recent.push(entry) }
     }
@@ -115,14 +122,13 @@ impl Summary {
             }
         }
         print_limits(reporter);
-        self.namespaces.rows.iter().for_each(|it| print_namespace(arguments, it, reporter));
     }
 }
 
 /// The revision to restore is an earlier one, which only the history of the namespace's key shows.
-fn print_namespace(arguments: &History, change: &KeyChange, reporter: &mut dyn Reporter) {
-    let (name, revision) = (namespace_named_by(&change.key).unwrap_or_default(), change.revision);
-    let mut words = vec!["history".to_owned(), escape(&change.key)];
+fn print_namespace(arguments: &History, revision: i64, key: &[u8], reporter: &mut dyn Reporter) {
+    let name = namespace_named_by(key).unwrap_or_default();
+    let mut words = vec!["history".to_owned(), escape(key)];
     words.extend(arguments.since.iter().flat_map(|it| ["--since".to_owned(), it.to_string()]));
     let command = command_line(&[words, arguments.connection()].concat());
     if reporter.is_json() {

@@ -57,7 +57,9 @@ fn soak_a_deleted_namespace_returns_without_a_backup() -> Result<()> {
     run(&format!("name=shop\n{DELETE}\nname=shop-old\n{DELETE}"))?;
     ensure!(read().is_err());
 
-    let versions = paste(&run(FIND)?, "history /registry/namespaces/shop ", "")?;
+    let found = run(FIND)?;
+    ensure!(!found.contains("restore --prefix"), "{found}");
+    let versions = paste(&found, "history /registry/namespaces/shop ", "")?;
     println!("{}", paste(&versions, "--namespace shop ", "--yes")?);
     let restored = wait::until_blocking(SOON, "the API server has the objects", || {
         let objects = read()?;
