@@ -252,7 +252,7 @@ impl Hub {
             Ok(page) => {
                 let requested = self.groups.lock().requested_by_unsynced(&page);
                 let page = Page::read(&self.kv, page, &requested);
-                while self.permitted_groups().catch_up(&page, self.kv.revision()) {}
+                while self.permitted_groups().catch_up(&page) {}
             }
             // The next round cancels the affected watchers.
             Err(EventsError::Removed) => {}

@@ -309,9 +309,10 @@ impl Observed {
         let first = plain(&received[0]);
         let last = self.events.last().map_or(0, |(revision, ..)| *revision);
         assert!(first.0 > last, "a revision is never split");
-        assert!(first.0 > self.progress, "no event at or below the reported progress");
+        assert!(first.0 > self.progress, "no event at or below an earlier header");
         self.events.extend(received.iter().map(plain));
         assert!(self.events.last().is_some_and(|(last, ..)| *last <= events.revision));
+        self.progress = self.progress.max(events.revision);
     }
 
     /// Checks that the watcher received every matching event since its start, or a prefix of them

@@ -163,11 +163,12 @@ impl Groups {
     }
 
     /// Sends a page of history to a batch of the unsynced watchers that need it. Returns true if
-    /// there may be more.
-    pub(in crate::watch) fn catch_up(&mut self, page: &Page, revision: i64) -> bool {
+    /// there may be more. The headers carry the page's last revision, because a client that resumes
+    /// from a later one would miss the events of the next page.
+    pub(in crate::watch) fn catch_up(&mut self, page: &Page) -> bool {
         let turn = self.unsynced.range((self.cursor, 0)..(page.next, 0)).take(CATCH_UP_WATCHERS);
         let turn: Vec<Number> = turn.map(|(_, number)| *number).collect();
-        self.send(page, self.index_of(turn.iter().copied()).matching(&page.events), revision);
+        self.send(page, self.index_of(turn.iter().copied()).matching(&page.events), page.next - 1);
         for number in &turn {
             if self.watchers.get(number).is_some_and(|it| it.state == WatcherState::Unsynced) {
                 self.advance(*number, page.next);

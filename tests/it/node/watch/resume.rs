@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use tokio::task::JoinSet;
 use wire::{
     etcdserverpb::{WatchCreateRequest, WatchResponse},
     mvccpb::Event,
@@ -138,6 +139,32 @@ async fn no_event_is_lost_or_doubled_when_leaders_crash() -> Result<()> {
         assert_eq!(client.got, all, "{}", node.name);
     }
     ensure!(client.got.len() >= 250, "{}", client.got.len());
+    resume_from_headers(&cluster).await
+}
+
+/// The client loses its connection after each message, and resumes after the header's revision.
+/// The two events are in different pages of the history.
+async fn resume_from_headers(cluster: &Cluster) -> Result<()> {
+    let api = cluster.nodes[0].api()?;
+    let first = api.clone().put("sparse", "1").await?;
+    for _ in 0..11 {
+        let puts = std::iter::repeat_n(api.clone(), 100)
+            .map(|mut api| async move { api.put("other", "").await });
+        for written in puts.collect::<JoinSet<_>>().join_all().await {
+            written?;
+        }
+    }
+    let second = api.clone().put("sparse", "2").await?;
+    let current = api.clone().put("other", "").await?;
+    let (mut seen, mut received) = (first - 1, Vec::new());
+    while seen < second {
+        let stream = Watching::open(&cluster.nodes[0].api()?, false);
+        stream.create(WatchCreateRequest { start_revision: seen + 1, ..on("sparse", "") }).await?;
+        let replies = stream.until("a message with events", |replies| replies.len() > 1).await?;
+        received.extend(replies[1].events.iter().map(revision));
+        seen = replies[1].header.context("no header")?.revision;
+    }
+    assert_eq!((received, seen), (vec![first, second], current));
     Ok(())
 }
 
