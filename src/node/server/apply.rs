@@ -3,6 +3,7 @@
 //! completes the waiters.
 
 use std::{
+    slice,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -21,6 +22,10 @@ use super::{
     stop::StopReason,
     waiters::Outcome,
 };
+
+/// A batch ends with the entry that takes it past this time. Its responses would otherwise wait for
+/// all later entries, while the TTL of a granted lease is already running.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// Runs until it is stopped or an entry cannot be applied.
 pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {
@@ -54,6 +59,16 @@ pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {
 
 impl Applier {
     fn entries(&mut self, entries: &[raftpb::Entry]) -> Result<(), StateError> {
+        let mut entries = entries.iter();
+        while entries.len() > 0 {
+            self.batch(&mut entries)?;
+        }
+        Ok(())
+    }
+
+    /// Applies and publishes the next entries.
+    fn batch(&mut self, entries: &mut slice::Iter<'_, raftpb::Entry>) -> Result<(), StateError> {
+        let started = self.server.now();
         let mut answers = Vec::with_capacity(entries.len());
         let (mut last, earlier_term) = (self.index, self.term);
         for entry in entries {
@@ -80,6 +95,9 @@ impl Applier {
             self.replay_bytes += bytes;
             self.log.push(last, bytes);
             self.term = entry.term;
+            if self.server.since(started) > BATCH_TIME_MAX {
+                break;
+            }
         }
         self.machine.finish_batch()?;
         self.index = last;
