@@ -80,7 +80,7 @@ pub use self::{
 };
 use self::{ids::Ids, waiters::Waiters};
 pub(crate) use self::{
-    leases::{LeaseError, batch::RENEWALS_MAX},
+    leases::{LeaseError, batch::RENEWALS_MAX, forward::Renewed},
     metrics::GrpcMetrics,
     start::connector,
 };

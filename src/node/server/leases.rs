@@ -115,16 +115,19 @@ impl Server {
     }
 
     async fn renew_in(&self, term: u64, id: i64) -> Result<i64, LeaseError> {
+        let mut is_cleared = false;
         loop {
             if self.expiry.term() != Some(term) {
                 return Err(LeaseError::NotPrimary);
             }
             match self.expiry.renew(id, self.now()) {
-                Renewal::Renewed { ttl, noted } => {
+                // The next pass renews the lease again, so that the write does not use up its TTL.
+                Renewal::Renewed { noted: true, .. } if !is_cleared => {
+                    self.checkpoint(term, vec![(id, 0)]).await?;
+                    is_cleared = true;
+                }
+                Renewal::Renewed { ttl, .. } => {
                     self.metrics.leases.renewed.add(1);
-                    if noted {
-                        self.checkpoint(term, vec![(id, 0)]).await?;
-                    }
                     return Ok(ttl);
                 }
                 Renewal::Unknown => return Err(LeaseError::NotFound),
@@ -134,32 +137,28 @@ impl Server {
         }
     }
 
-    /// Renews a batch of leases on the leader. An unknown lease gets TTL 0. An expired lease is
-    /// omitted, so that the others do not wait for its revocation.
+    /// Renews a batch of leases on the leader. An unknown lease gets TTL 0. A lease that has
+    /// expired or has a checkpoint is omitted, so that the others do not wait for the log.
     pub(crate) async fn renew_all_as_leader(
         &self,
         ids: &[i64],
     ) -> Result<Vec<LeaseKeepAliveResponse>, LeaseError> {
         let term = self.confirm_primary().await?;
-        let (mut answers, mut notes) = (Vec::with_capacity(ids.len()), Vec::new());
+        let mut answers = Vec::with_capacity(ids.len());
         for &id in ids {
             if self.expiry.term() != Some(term) {
                 return Err(LeaseError::NotPrimary);
             }
             let ttl = match self.expiry.renew(id, self.now()) {
-                Renewal::Renewed { ttl, noted } => {
+                Renewal::Renewed { ttl, noted: false } => {
                     self.metrics.leases.renewed.add(1);
-                    notes.extend(noted.then_some((id, 0)));
                     ttl
                 }
                 Renewal::Unknown => 0,
                 Renewal::NotPrimary => return Err(LeaseError::NotPrimary),
-                Renewal::Ended => continue,
+                Renewal::Renewed { noted: true, .. } | Renewal::Ended => continue,
             };
             answers.push(LeaseKeepAliveResponse { header: None, id, ttl });
-        }
-        if !notes.is_empty() {
-            self.checkpoint(term, notes).await?;
         }
         Ok(answers)
     }

@@ -2,6 +2,7 @@
 //! leader and across leader changes.
 
 mod calls;
+mod mass_expiry;
 mod members;
 mod stalled;
 

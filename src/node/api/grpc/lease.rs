@@ -2,6 +2,7 @@
 //! authorised here, as in etcd 3.5.33. See docs/internals/etcd-behaviour.md, "Leases".
 
 mod renewals;
+mod responses;
 
 use std::sync::Arc;
 

@@ -1,18 +1,18 @@
 //! Forwards keep-alive and time-to-live requests to the leader. It uses etcd's own peer endpoints,
 //! so mixed clusters work in both directions.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use base::MemberId;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use peer::fetch::FetchError;
 use state::ApiError;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 use wire::etcdserverpb::LeaseTimeToLiveResponse;
 
-use super::{LeaseError, batch::Ttls};
+use super::LeaseError;
 use crate::server::Server;
 
 /// Delay before a retry.
@@ -50,43 +50,66 @@ impl Turns {
     }
 }
 
+/// The results of a call's renewals so far, by lease ID.
+#[derive(Debug, Default)]
+pub(crate) struct Renewed(Mutex<HashMap<i64, (i64, Instant)>>);
+
+impl Renewed {
+    /// The TTL in seconds, which is 0 for a lease that does not exist, and when it was recorded.
+    pub(crate) fn get(&self, id: i64) -> Option<(i64, Instant)> {
+        self.0.lock().get(&id).copied()
+    }
+
+    /// Records pairs of an ID and a TTL.
+    pub(crate) fn record(&self, ttls: impl IntoIterator<Item = (i64, i64)>) {
+        let now = Instant::now();
+        self.0.lock().extend(ttls.into_iter().map(|(id, ttl)| (id, (ttl, now))));
+    }
+
+    fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    fn missing(&self, ids: &[i64]) -> Vec<i64> {
+        let ttls = self.0.lock();
+        ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect()
+    }
+}
+
 impl Server {
-    /// Renews up to [`super::batch::RENEWALS_MAX`] leases through the leader. Returns their TTLs in
-    /// seconds and in order, with 0 for a lease that does not exist.
+    /// Renews up to [`super::batch::RENEWALS_MAX`] leases through the leader. Results appear in
+    /// `renewed` while this future is polled, so the caller can use them before the last is known.
     ///
     /// # Errors
     /// `Timeout` if none was renewed for that long, `Stopped`.
-    pub(crate) async fn renew_leases(self: &Arc<Self>, ids: &[i64]) -> Result<Vec<i64>, ApiError> {
-        let ttls = Mutex::new(Ttls::new());
+    pub(crate) async fn renew_leases(
+        self: &Arc<Self>,
+        ids: &[i64],
+        renewed: &Renewed,
+    ) -> Result<(), ApiError> {
         loop {
-            let before = ttls.lock().len();
-            match self.by_the_leader(|leader| self.renew_missing(leader, ids, &ttls)).await {
-                Ok(()) => break,
-                Err(ApiError::Timeout) if ttls.lock().len() > before => {}
-                Err(error) => return Err(error),
+            let before = renewed.count();
+            match self.by_the_leader(|leader| self.renew_missing(leader, ids, renewed)).await {
+                Err(ApiError::Timeout) if renewed.count() > before => {}
+                outcome => return outcome,
             }
         }
-        let ttls = ttls.into_inner();
-        Ok(ids.iter().map(|id| ttls[id]).collect())
     }
 
-    /// Renews those of `ids` that `ttls` lacks, and adds them to it.
+    /// Renews those of `ids` that `renewed` lacks, and adds them to it.
     async fn renew_missing(
         self: &Arc<Self>,
         leader: Option<MemberId>,
         ids: &[i64],
-        ttls: &Mutex<Ttls>,
+        renewed: &Renewed,
     ) -> Result<(), LeaseError> {
-        let missing = || -> Vec<i64> {
-            let ttls = ttls.lock();
-            ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect()
-        };
+        let missing = renewed.missing(ids);
         if leader.ok_or(LeaseError::NotPrimary)? == self.member {
-            let renewed = self.renew_all_as_leader(&missing()).await?;
-            ttls.lock().extend(renewed.iter().map(|lease| (lease.id, lease.ttl)));
+            let leases = self.renew_all_as_leader(&missing).await?;
+            renewed.record(leases.iter().map(|lease| (lease.id, lease.ttl)));
         } else {
-            let renewed = self.renew_in_batch(missing()).await?;
-            ttls.lock().extend(ids.iter().filter_map(|id| renewed.get_key_value(id)));
+            let ttls = self.renew_in_batch(missing).await?;
+            renewed.record(ids.iter().filter_map(|id| Some((*id, *ttls.get(id)?))));
         }
         // These are tasks, because a client that stops reading would otherwise keep their turns.
         let single = |id| {
@@ -95,13 +118,14 @@ impl Server {
                 async move { (id, server.ask_leader(leader, id, LeaseRequest::Renew).await) };
             AbortOnDropHandle::new(tokio::spawn(renewal))
         };
-        let mut singles = stream::iter(missing()).map(single).buffer_unordered(SINGLES_MAX);
+        let mut singles =
+            stream::iter(renewed.missing(ids)).map(single).buffer_unordered(SINGLES_MAX);
         while let Some(joined) = singles.next().await {
             let (id, ttl) = match joined.map_err(|_stopping| LeaseError::Behind)? {
                 (id, Err(LeaseError::NotFound)) => (id, 0),
                 (id, answer) => (id, answer?.ttl),
             };
-            ttls.lock().insert(id, ttl);
+            renewed.record([(id, ttl)]);
         }
         Ok(())
     }

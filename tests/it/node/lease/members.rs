@@ -185,15 +185,16 @@ async fn leases_come_with_a_leaders_snapshot_and_after_a_restart() -> Result<()>
     is_gone(&cluster, "short", 2).await
 }
 
-#[tokio::test]
-async fn a_follower_lists_more_than_4_mib_of_attached_keys() -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_lists_many_keys_and_renewals_are_timely_during_a_mass_expiry() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 2, &[]).await?;
-    let mut api = cluster.nodes[1 - cluster.leader().await?].api()?;
+    let leader = cluster.leader().await?;
+    let mut api = cluster.nodes[1 - leader].api()?;
     api.lease = api.lease.max_decoding_message_size(usize::MAX);
     grant(&api, 1, 600).await?;
     for letter in ["a", "b", "c", "d", "e"] {
         put(&api, &letter.repeat(1 << 20), 1).await?;
     }
-    assert_eq!(time_to_live(&api, 1).await?.keys.len(), 5);
-    Ok(())
+    assert_eq!(time_to_live(&api, 1).await?.keys.len(), 5, "the keys exceed 4 MiB");
+    super::mass_expiry::check_renewals(&cluster.nodes[leader].api()?, &api).await
 }

@@ -77,7 +77,9 @@ async fn keep_alive(url: String, count: i64, rounds: usize) -> Result<()> {
         let mut answers = lease.lease_keep_alive(ReceiverStream::new(queued)).await?.into_inner();
         for id in (0..rounds).flat_map(|_| 0..=count) {
             let answer = timeout(READY, answers.message()).await??.context("the stream ended")?;
-            ensure!((answer.id, answer.ttl) == (id, TTL * id.signum()), "{answer:?} for {id}");
+            // A response that waited for earlier ones reports less than the full TTL.
+            let ttls = id.signum()..=TTL * id.signum();
+            ensure!(answer.id == id && ttls.contains(&answer.ttl), "{answer:?} for {id}");
         }
         Ok(())
     };

@@ -1,8 +1,8 @@
 //! Serves a keepalive stream. Requests that have arrived together are renewed as one batch, and
-//! several batches are in flight, so that no renewal waits for the round trip of another. Responses
-//! keep the order of the requests.
+//! several batches are in flight, so that no renewal waits for the round trip of another.
+//! [`super::responses`] keeps the order of the requests.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use futures::{
     FutureExt, StreamExt,
@@ -11,24 +11,21 @@ use futures::{
 use port::admission::{Account, Charge};
 use state::{ApiError, Identity};
 use tonic::{Request, Status, Streaming};
-use wire::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use wire::etcdserverpb::LeaseKeepAliveRequest;
 
+use super::responses::{self, Answer, Attempt, Batch};
 use crate::{
     api::grpc::{
         guard::{credentials, leader_lost, wants_leader},
         status::refuse,
     },
     auth::Credentials,
-    server::{RENEWALS_MAX, Server},
+    server::{RENEWALS_MAX, Renewed, Server},
 };
 
-/// Batches in flight per stream. Further requests wait in the flow-control window.
-const BATCHES_MAX: usize = 16;
 /// The approximate memory of a batch in flight, and of each renewal in it.
 const BATCH_BYTES: usize = 4096;
 const RENEWAL_BYTES: usize = 128;
-
-type Answer = Result<LeaseKeepAliveResponse, Status>;
 
 /// The responses of a keepalive stream.
 pub(super) type Renewals = BoxStream<'static, Answer>;
@@ -38,13 +35,6 @@ struct Reader {
     caller: Credentials,
     account: Option<Account>,
     requests: stream::Fuse<Streaming<LeaseKeepAliveRequest>>,
-}
-
-/// Permitted renewals, and the error that ends the stream after them.
-struct Batch {
-    ids: Vec<i64>,
-    end: Option<Status>,
-    charge: Charge,
 }
 
 pub(super) fn serve(
@@ -65,8 +55,8 @@ pub(super) fn serve(
         Some((batch, goes_on.then_some(reader)))
     });
     let server = Arc::clone(server);
-    let renewed = batches.map(move |batch| renew(Arc::clone(&server), batch).boxed());
-    let answers: Renewals = Box::pin(renewed.buffered(BATCHES_MAX).flat_map(stream::iter));
+    let renew = move |ids, renewed| renew(Arc::clone(&server), ids, renewed);
+    let answers: Renewals = responses::in_order(batches.boxed(), renew).boxed();
     // An error ends the stream.
     Box::pin(stream::unfold(Some((answers, end)), async |state| {
         let (mut answers, mut end) = state?;
@@ -91,22 +81,24 @@ impl Reader {
     /// client has no more.
     async fn next(&mut self) -> Option<Batch> {
         let first = self.requests.next().await?;
-        let mut ids = Vec::new();
+        let mut ids = VecDeque::new();
         let end = match first {
             Ok(first) => self.collect(first.id, &mut ids).await.err(),
             Err(status) => Some(status),
         };
         let mut charge = Charge::new(self.account.as_ref());
         charge.set(BATCH_BYTES + ids.len() * RENEWAL_BYTES);
-        Some(Batch { ids, end, charge })
+        // As in etcd, take the header before the renewal, so that its revision is not newer than the
+        // renewal.
+        Some(Batch { ids, header: self.server.header(), end, _charge: charge })
     }
 
-    async fn collect(&mut self, mut id: i64, ids: &mut Vec<i64>) -> Result<(), Status> {
+    async fn collect(&mut self, mut id: i64, ids: &mut VecDeque<i64>) -> Result<(), Status> {
         let who = self.server.identify_somebody(&self.caller).await;
         let who = who.map_err(|error| refuse(&error))?;
         loop {
             may_renew(&self.server, who.as_ref(), id).map_err(|error| refuse(&error))?;
-            ids.push(id);
+            ids.push_back(id);
             if ids.len() == RENEWALS_MAX {
                 return Ok(());
             }
@@ -126,16 +118,6 @@ fn may_renew(server: &Server, who: Option<&Identity>, id: i64) -> Result<(), Api
     auth.is_current(who)
 }
 
-async fn renew(server: Arc<Server>, batch: Batch) -> impl Iterator<Item = Answer> + Send {
-    let Batch { ids, mut end, charge } = batch;
-    // As in etcd, take the header before the renewal, so that its revision is not newer than the
-    // renewal.
-    let header = Some(server.header());
-    let renewed = if ids.is_empty() { Ok(Vec::new()) } else { server.renew_leases(&ids).await };
-    let ttls = renewed.inspect_err(|error| end = Some(refuse(error))).unwrap_or_default();
-    let answers = ids.into_iter().zip(ttls).map(move |(id, ttl)| {
-        let _held = &charge;
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
-    });
-    answers.chain(end.map(Err))
+fn renew(server: Arc<Server>, ids: Vec<i64>, renewed: Arc<Renewed>) -> Attempt {
+    async move { server.renew_leases(&ids, &renewed).await.map_err(|error| refuse(&error)) }.boxed()
 }
