@@ -10,7 +10,8 @@ use tokio::sync::watch;
 use wire::{raftpb, walpb};
 
 use crate::{
-    Busy, Config, ConsensusError, Durable, Host, Status, owner,
+    Busy, Config, ConsensusError, Durable, Host, Status,
+    owner::{self, Lender},
     shared::{ChangeApplied, Input, Shared},
 };
 
@@ -19,11 +20,13 @@ const STOP_POLL: Duration = Duration::from_millis(100);
 
 /// A handle to the owner thread. Cheap to clone; the thread exits when the last handle is dropped.
 ///
-/// No method blocks, except [`Raft::conf_change_applied`].
+/// No method blocks, except [`Raft::conf_change_applied`]. [`Raft::step`] and
+/// [`Raft::read_index`] may call the [`Host`] before they return.
 #[derive(Debug, Clone)]
 pub struct Raft {
     pub(crate) inbox: Sender<Input>,
     pub(crate) changes: Sender<ChangeApplied>,
+    pub(crate) lender: Arc<dyn Lender>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) status: watch::Receiver<Status>,
 }
@@ -78,7 +81,7 @@ impl Raft {
     /// # Errors
     /// See [`Busy`].
     pub fn read_index(&self, context: Bytes) -> Result<(), Busy> {
-        self.offer(Input::ReadIndex(context))
+        self.handle_or_offer(Input::ReadIndex(context))
     }
 
     /// Delivers a message from another member. Malformed messages are logged and dropped.
@@ -90,7 +93,7 @@ impl Raft {
         if !self.shared.reserve_inbox(bytes) {
             return Err(Busy::Full);
         }
-        self.offer(Input::Step(Box::new(message))).inspect_err(|_| self.shared.release_inbox(bytes))
+        self.handle_or_offer(Input::Step(Box::new(message))).inspect_err(|_| self.shared.release_inbox(bytes))
     }
 
     /// Requests a leadership transfer, forwarding the request if this member is not the leader.
@@ -189,10 +192,24 @@ impl Raft {
         self.notify(Input::Wake);
     }
 
+    fn handle_or_offer(&self, input: Input) -> Result<(), Busy> {
+        match self.lender.try_handle(input) {
+            None => {}
+            // If the inbox is full, the owner thread is awake anyway.
+            Some(Input::Wake) => self.notify(Input::Wake),
+            Some(input) => self.offer(input)?,
+        }
+        Ok(())
+    }
+
     fn offer(&self, input: Input) -> Result<(), Busy> {
-        self.inbox.try_send(input).map_err(|refused| match refused {
-            TrySendError::Full(_) => Busy::Full,
-            TrySendError::Disconnected(_) => Busy::Stopped,
+        self.shared.add_input();
+        self.inbox.try_send(input).map_err(|refused| {
+            self.shared.remove_inputs(1);
+            match refused {
+                TrySendError::Full(_) => Busy::Full,
+                TrySendError::Disconnected(_) => Busy::Stopped,
+            }
         })
     }
 

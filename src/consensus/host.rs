@@ -7,7 +7,8 @@ use wire::raftpb;
 
 use crate::{ConsensusError, ExternalRecord};
 
-/// The application that embeds raft. The owner thread makes all calls and is blocked during them.
+/// The application that embeds raft. Calls never overlap, and raft is blocked during them. The owner
+/// thread makes them, unless [`Host::accepts_any_thread`].
 pub trait Host: Send + 'static {
     /// Sends messages in order to the members in their `to` fields. Must not block: drop messages
     /// that cannot be sent.
@@ -26,6 +27,13 @@ pub trait Host: Send + 'static {
     /// committed entries, so that a slow disk does not delay heartbeats.
     fn can_apply(&self) -> bool {
         true
+    }
+
+    /// Whether the caller of [`Raft::step`](crate::Raft::step) or
+    /// [`Raft::read_index`](crate::Raft::read_index) may make the resulting calls itself. No call may
+    /// then block, including two of [`Host::apply`], except to extend the external record.
+    fn accepts_any_thread(&self) -> bool {
+        false
     }
 
     /// Returns the record to update before acknowledging anything, if this host keeps one.

@@ -10,7 +10,8 @@
 //! holds all mutable state. In each round it drains its inbox, steps raft, sends a leader's
 //! messages, writes and syncs the log once, and then sends the messages that depend on that write.
 //! It passes committed entries to the host and publishes [`Status`] on a watch channel. After a
-//! failed write it sends nothing more and exits.
+//! failed write it sends nothing more and exits. While it sleeps, other threads may handle inputs that
+//! need no write (`owner/lending.rs`).
 //!
 //! The API uses etcd's messages and entries (`wire::raftpb`). raft-rs never parses bytes from
 //! another member; see `translate.rs` and `inbound.rs`.

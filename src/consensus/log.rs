@@ -105,6 +105,12 @@ impl MemoryLog {
         self.changed_at
     }
 
+    /// Whether a configuration change follows `index`.
+    pub(crate) fn has_change_after(&self, index: u64) -> bool {
+        let mut later = self.entries.iter().rev().take_while(|entry| entry.index > index);
+        later.any(|entry| entry.r#type != i32::from(raftpb::EntryType::EntryNormal))
+    }
+
     /// Returns an entry's position in `entries`. `index` must be after the compaction point.
     fn offset(&self, index: u64) -> usize {
         usize::try_from(index - self.compacted.0 - 1).expect("entries fit in memory")

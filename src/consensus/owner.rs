@@ -7,6 +7,7 @@ mod changes;
 mod external_record;
 mod failover;
 mod inputs;
+mod lending;
 mod proposals;
 mod ready;
 mod report;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use crossbeam_channel::Receiver;
 #[cfg(test)]
 pub(crate) use failover::{LEASE_STEPS, STEPS_PER_TICK};
+pub(crate) use lending::Lender;
 use raft::RawNode;
 pub(crate) use run::start;
 #[cfg(test)]

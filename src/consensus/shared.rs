@@ -62,6 +62,8 @@ pub(crate) struct Shared {
     errands: Mutex<Errands>,
     /// The size of the peers' messages in the inbox.
     queued_bytes: AtomicUsize,
+    /// The inputs in the inbox, and those that the owner thread has taken but not handled.
+    queued_inputs: AtomicUsize,
 }
 
 /// Deferred requests to the owner. Unlike inputs, they are never dropped.
@@ -90,6 +92,19 @@ impl Shared {
         let updated =
             self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         debug_assert!(updated.is_ok());
+    }
+
+    /// Counts an input that is about to enter the inbox.
+    pub(crate) fn add_input(&self) {
+        self.queued_inputs.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn remove_inputs(&self, count: usize) {
+        self.queued_inputs.fetch_sub(count, Ordering::AcqRel);
+    }
+
+    pub(crate) fn has_queued_inputs(&self) -> bool {
+        self.queued_inputs.load(Ordering::Acquire) > 0
     }
 
     pub(crate) fn applied(&self) -> u64 {

@@ -16,6 +16,7 @@ impl<H: Host> Owner<H> {
     /// Called for each `Ready`, before its messages are sent and before the log is written.
     pub(super) fn external_record(&mut self, ready: &Ready) -> Step {
         if self.host.external_record().is_none() {
+            self.is_unrecorded = false;
             return Ok(());
         }
         let is_change = |entry: &raft::eraftpb::Entry| {

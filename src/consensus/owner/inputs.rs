@@ -95,17 +95,20 @@ impl<H: Host> Owner<H> {
     /// raft-rs panics if a leader is elected with unstable entries. A leader's messages are also
     /// sent before the write, and could include a vote from an earlier term.
     pub(super) fn settle(&mut self) -> Step {
+        if !self.is_durable() {
+            while self.work()? {}
+        }
+        Ok(())
+    }
+
+    /// Whether the log on disk has all entries, the term and the vote.
+    pub(super) fn is_durable(&self) -> bool {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
-        let durable = log.unstable_entries().is_empty()
+        log.unstable_entries().is_empty()
             && log.unstable_snapshot().is_none()
             && raft.term == self.saved.term
-            && raft.vote == self.saved.vote;
-        if durable {
-            return Ok(());
-        }
-        while self.work()? {}
-        Ok(())
+            && raft.vote == self.saved.vote
     }
 
     fn receive(&mut self, message: raftpb::Message) -> Step {

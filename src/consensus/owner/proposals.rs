@@ -34,6 +34,10 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
+    pub(super) fn is_empty(&self) -> bool {
+        self.normal.is_empty() && self.changes.is_empty()
+    }
+
     /// Queues an entry, or drops it if the queue is full. Proposals may always be lost.
     pub(super) fn add(&mut self, entry: Entry, tick: u64) {
         if entry.entry_type != EntryType::EntryNormal {

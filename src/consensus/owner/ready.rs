@@ -41,7 +41,7 @@ impl<H: Host> Owner<H> {
         Ok(true)
     }
 
-    fn handle_ready(&mut self) -> Step {
+    pub(super) fn handle_ready(&mut self) -> Step {
         let mut ready = self.raw.ready();
         let reads = ready.take_read_states();
         if !reads.is_empty() {

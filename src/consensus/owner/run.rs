@@ -11,9 +11,10 @@ use std::{
 
 use base::{Clock, limits};
 use crossbeam_channel::{Receiver, RecvError, Select, TryRecvError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::{Halt, Owner, Step, failover::STEPS_PER_TICK, start::Wires};
+use super::{Halt, Owner, Step, failover::STEPS_PER_TICK, lending::Slot, start::Wires};
 use crate::{
     Config, ConsensusError, Durable, Host, Raft, Status,
     shared::{Input, Shared},
@@ -24,6 +25,7 @@ const INPUTS_PER_ROUND_MAX: usize = 2048;
 /// The capacity of the channel for configuration change results. The apply thread sends one at a
 /// time.
 const CHANGES_MAX: usize = 16;
+const HELD: &str = "only the owner thread empties the slot";
 
 /// Starts the thread.
 pub(crate) fn start(
@@ -38,11 +40,13 @@ pub(crate) fn start(
     let wires = Wires { host, shared: Arc::clone(&shared), changes: verdicts, status: sender };
     let owner = Owner::new(config, durable, wires)?;
     let pace = Pace::new(config);
+    let slot = Arc::new(Mutex::new(Slot { owner: None, halt: None }));
+    let lender = Arc::clone(&slot);
     let thread = thread::Builder::new()
         .name("raft".to_owned())
-        .spawn(move || live(owner, &inputs, pace))
+        .spawn(move || live(owner, &slot, &inputs, pace))
         .map_err(ConsensusError::Thread)?;
-    Ok((Raft { inbox, changes, shared, status }, thread))
+    Ok((Raft { inbox, changes, lender, shared, status }, thread))
 }
 
 /// When the next tick is due, and whether a single voter may elect itself at once.
@@ -101,12 +105,15 @@ impl Pace {
     }
 }
 
-fn live<H: Host>(mut owner: Owner<H>, inputs: &Receiver<Input>, pace: Pace) {
-    let outcome = catch_unwind(AssertUnwindSafe(|| work(&mut owner, inputs, pace)));
+fn live<H: Host>(owner: Owner<H>, slot: &Mutex<Slot<H>>, inputs: &Receiver<Input>, pace: Pace) {
+    let mut slot = slot.lock();
+    slot.owner = Some(owner);
+    let outcome = catch_unwind(AssertUnwindSafe(|| rounds(&mut slot, inputs, pace)));
+    let mut owner = slot.owner.take().expect(HELD);
     let reason = match outcome {
-        Ok(Halt::Stopped) => owner.close(),
-        Ok(Halt::Failed(error)) => Err(error),
-        Err(panic) => Err(ConsensusError::Panicked(text(panic.as_ref()))),
+        Ok(Err(Halt::Stopped)) => owner.close(),
+        Ok(Err(Halt::Failed(error))) => Err(error),
+        Err(panic) => Err(panicked(panic.as_ref())),
     };
     owner.shared.stop();
     if let Err(error) = &reason {
@@ -115,18 +122,12 @@ fn live<H: Host>(mut owner: Owner<H>, inputs: &Receiver<Input>, pace: Pace) {
     owner.host.stopped(reason);
 }
 
-fn work<H: Host>(owner: &mut Owner<H>, inputs: &Receiver<Input>, pace: Pace) -> Halt {
-    match rounds(owner, inputs, pace) {
-        Ok(never) => match never {},
-        Err(halt) => halt,
-    }
-}
-
 fn rounds<H: Host>(
-    owner: &mut Owner<H>,
+    slot: &mut MutexGuard<'_, Slot<H>>,
     inputs: &Receiver<Input>,
     mut pace: Pace,
 ) -> Step<std::convert::Infallible> {
+    let mut owner = slot.owner.as_mut().expect(HELD);
     let mut more = owner.work()?;
     loop {
         if owner.shared.stopping() {
@@ -135,11 +136,15 @@ fn rounds<H: Host>(
         if pace.fast_forward && !more {
             pace.fast_forward = false;
             owner.campaign_if_alone()?;
-        } else if let Some(first) = next(inputs, more, pace.deadline())? {
-            owner.handle(first)?;
-            for input in inputs.try_iter().take(INPUTS_PER_ROUND_MAX) {
+        } else {
+            let first = next(slot, inputs, more, pace.deadline())?;
+            owner = slot.owner.as_mut().expect(HELD);
+            let mut count = 0;
+            for input in first.into_iter().chain(inputs.try_iter().take(INPUTS_PER_ROUND_MAX)) {
                 owner.handle(input)?;
+                count += 1;
             }
+            owner.shared.remove_inputs(count);
         }
         if pace.due() {
             owner.tick()?;
@@ -151,8 +156,14 @@ fn rounds<H: Host>(
     }
 }
 
-/// Waits for the next input until `deadline`. Does not wait if `more` work is pending.
-fn next(inputs: &Receiver<Input>, more: bool, deadline: Instant) -> Step<Option<Input>> {
+/// Waits for the next input until `deadline`, and lends the owner meanwhile. Does not wait if `more`
+/// work is pending.
+fn next<H>(
+    slot: &mut MutexGuard<'_, Slot<H>>,
+    inputs: &Receiver<Input>,
+    more: bool,
+    deadline: Instant,
+) -> Step<Option<Input>> {
     match inputs.try_recv() {
         Ok(input) => Ok(Some(input)),
         Err(TryRecvError::Disconnected) => Err(Halt::Stopped),
@@ -161,13 +172,17 @@ fn next(inputs: &Receiver<Input>, more: bool, deadline: Instant) -> Step<Option<
             // A selection sleeps at once. `recv` first spins and yields, which wastes CPU time.
             let mut select = Select::new();
             select.recv(inputs);
-            let ready = select.select_deadline(deadline).ok();
-            ready.map(|ready| ready.recv(inputs)).transpose().map_err(|RecvError| Halt::Stopped)
+            let received = MutexGuard::unlocked(slot, || {
+                select.select_deadline(deadline).ok().map(|ready| ready.recv(inputs)).transpose()
+            });
+            slot.halt.take().map_or(Ok(()), Err)?;
+            received.map_err(|RecvError| Halt::Stopped)
         }
     }
 }
 
-fn text(panic: &(dyn Any + Send)) -> String {
+pub(super) fn panicked(panic: &(dyn Any + Send)) -> ConsensusError {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text").to_owned()
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text");
+    ConsensusError::Panicked(text.to_owned())
 }

@@ -146,8 +146,24 @@ impl Cluster {
         self.history = History::default();
     }
 
+    /// Handles an input as a borrower would, where that is allowed, except in every third move.
     pub(super) fn input(&mut self, id: u64, input: Input) {
-        self.act(id, |owner| owner.handle(input));
+        let Some(disk) = self.members.get(&id).map(|member| member.disk.clone()) else { return };
+        let is_asleep = !self.moves.is_multiple_of(3);
+        self.act(id, |owner| {
+            if !is_asleep || !owner.may_lend_for(&input) {
+                return owner.handle(input);
+            }
+            let waits = |owner: &Owner<SimHost>| {
+                let noted = &owner.host.outside.lock().noted;
+                let record = (noted.term, noted.index, noted.configurations.clone());
+                (disk.operations(), record, owner.raw.store().changed_at())
+            };
+            let before = waits(owner);
+            owner.handle_borrowed(input)?;
+            assert_eq!(waits(owner), before, "a borrower wrote to a disk or applied a change");
+            Ok(())
+        });
     }
 
     pub(super) fn tick(&mut self, id: u64) {

@@ -218,6 +218,10 @@ impl Host for SimHost {
         !self.outside.lock().crowded
     }
 
+    fn accepts_any_thread(&self) -> bool {
+        self.can_apply()
+    }
+
     fn external_record(&mut self) -> Option<&mut dyn ExternalRecord> {
         Some(self)
     }

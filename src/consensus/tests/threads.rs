@@ -3,7 +3,7 @@
 use std::{
     path::Path,
     sync::Arc,
-    thread::{self, JoinHandle},
+    thread::{self, JoinHandle, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -22,12 +22,14 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The context of a read that makes the host panic on a borrower's thread.
+const FATAL: &str = "fatal";
 
 /// An output of the owner thread.
 #[derive(Debug)]
 enum Event {
     Applied(raftpb::Entry),
-    Read(ReadState),
+    Read(ReadState, ThreadId),
     Stopped(Result<(), ConsensusError>),
 }
 
@@ -49,9 +51,15 @@ impl Host for Outlets {
         !self.apply.is_full()
     }
 
+    fn accepts_any_thread(&self) -> bool {
+        self.apply.is_empty()
+    }
+
     fn reads(&mut self, reads: Vec<ReadState>) {
         for read in reads {
-            self.events.send(Event::Read(read)).expect("the test listens");
+            let is_borrowed = thread::current().name() != Some("raft");
+            assert!(!is_borrowed || read.context != FATAL, "the host has a bug");
+            self.events.send(Event::Read(read, thread::current().id())).expect("the test listens");
         }
     }
 
@@ -145,7 +153,7 @@ fn a_single_member_serves_proposals_reads_and_changes_until_stopped() {
     assert!(node.raft.commit().get() >= entry.index);
     node.raft.read_index(Bytes::from_static(b"context1")).expect("the queue has capacity");
     let read = loop {
-        if let Event::Read(read) = node.next() {
+        if let Event::Read(read, _) = node.next() {
             break read;
         }
     };
@@ -201,13 +209,29 @@ fn a_failed_sync_stops_the_thread_with_the_error() {
     loop {
         match node.next() {
             Event::Applied(entry) => assert_ne!(entry.data.as_deref(), Some(b"lost".as_slice())),
-            Event::Read(_) => {}
+            Event::Read(..) => {}
             Event::Stopped(reason) => {
                 assert!(matches!(reason, Err(ConsensusError::Log(_))), "{reason:?}");
                 break;
             }
         }
     }
+    node.end();
+}
+
+#[test]
+fn a_caller_handles_its_read_while_the_owner_sleeps_and_its_panic_stops_raft() {
+    let node = Node::start();
+    node.raft.propose(Bytes::from_static(b"first")).expect("the queue has capacity");
+    node.wait_applied(b"first");
+    let started = SystemClock.now();
+    let read = |context: &'static str| {
+        assert!(within(started), "the owner thread handles every read");
+        node.raft.read_index(context.into()).expect("the queue has capacity");
+        node.next()
+    };
+    while !matches!(read("harmless"), Event::Read(_, by) if by == thread::current().id()) {}
+    while !matches!(read(FATAL), Event::Stopped(Err(ConsensusError::Panicked(_)))) {}
     node.end();
 }
 

@@ -1,6 +1,6 @@
 //! The raft owner's outputs: messages go to the transport, committed entries to the apply thread,
-//! and read states to the read loop. This code runs on the owner thread, so it must not block,
-//! except on a full apply queue.
+//! and read states to the read loop. This code runs on the owner thread or on a runtime's worker,
+//! so it must not block, except on a full apply queue.
 
 use std::sync::{Arc, OnceLock};
 
@@ -46,6 +46,11 @@ impl Host for Outlets {
 
     fn can_apply(&self) -> bool {
         !self.apply.is_full()
+    }
+
+    /// An empty queue has space for a borrower's entries, whoever else sends to it.
+    fn accepts_any_thread(&self) -> bool {
+        self.apply.is_empty()
     }
 
     fn external_record(&mut self) -> Option<&mut dyn ExternalRecord> {
