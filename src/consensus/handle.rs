@@ -93,7 +93,8 @@ impl Raft {
         if !self.shared.reserve_inbox(bytes) {
             return Err(Busy::Full);
         }
-        self.handle_or_offer(Input::Step(Box::new(message))).inspect_err(|_| self.shared.release_inbox(bytes))
+        self.handle_or_offer(Input::Step(Box::new(message)))
+            .inspect_err(|_| self.shared.release_inbox(bytes))
     }
 
     /// Requests a leadership transfer, forwarding the request if this member is not the leader.

@@ -115,8 +115,7 @@ pub struct Server {
     fetcher: Fetcher,
     ids: Ids,
     waiters: Waiters,
-    /// Readers that wait for the next read-index round.
-    readers: mpsc::Sender<read::Waiting>,
+    readers: Arc<read::Readers>,
     /// Lease renewals waiting to be forwarded to the leader.
     renewals: mpsc::Sender<leases::batch::Waiting>,
     /// The term and sender of the last heartbeat, which raft may not have processed yet.

@@ -1,5 +1,5 @@
 //! The raft owner's outputs: messages go to the transport, committed entries to the apply thread,
-//! and read states to the read loop. This code runs on the owner thread or on a runtime's worker,
+//! and read states to the readers. This code runs on the owner thread or on a runtime's worker,
 //! so it must not block, except on a full apply queue.
 
 use std::sync::{Arc, OnceLock};
@@ -8,10 +8,12 @@ use base::ErrorChain;
 use consensus::{Apply, ConsensusError, ExternalRecord, Host, ReadState};
 use crossbeam_channel::Sender;
 use peer::Transport;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use wire::raftpb;
 
-use super::{appends::Appends, applier::Input, heartbeats::Heartbeats, stop::StopReason};
+use super::{
+    appends::Appends, applier::Input, heartbeats::Heartbeats, read::Readers, stop::StopReason,
+};
 use crate::managed::RecordWriter;
 
 /// The parts of the server that the owner thread uses.
@@ -19,7 +21,7 @@ use crate::managed::RecordWriter;
 pub(super) struct Outlets {
     pub(super) transport: Arc<OnceLock<Transport>>,
     pub(super) apply: Sender<Input>,
-    pub(super) reads: mpsc::Sender<ReadState>,
+    pub(super) readers: Arc<Readers>,
     pub(super) stop: watch::Sender<Option<StopReason>>,
     pub(super) heartbeats: Heartbeats,
     pub(super) appends: Option<Arc<Appends>>,
@@ -62,8 +64,7 @@ impl Host for Outlets {
 
     fn reads(&mut self, reads: Vec<ReadState>) {
         for read in reads {
-            // A full queue means that the read loop abandoned those rounds. It retries.
-            drop(self.reads.try_send(read));
+            self.readers.answer(&read);
         }
     }
 

@@ -1,31 +1,50 @@
 //! Linearizable reads. A read-index round serves all readers that queued before it started. Rounds
 //! overlap when members are far apart, so that a reader waits for one round trip instead of two.
+//!
+//! A lone reader starts its round itself, and raft answers readers directly. The round loop starts
+//! the rounds of concurrent readers, and retries lost ones.
 
 mod rounds;
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use consensus::{ReadState, Status};
+use parking_lot::Mutex;
 use state::ApiError;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{Notify, oneshot, watch},
+    task::coop,
     time::{Instant, sleep_until},
 };
 
-use self::rounds::Rounds;
-pub(super) use self::rounds::Waiting;
+use self::rounds::{Rounds, Waiting};
 use super::Server;
 
-/// Readers that may queue for the next round.
-pub(super) const READERS_MAX: usize = 65_536;
-/// Capacity of the read state queue. The round loop discards stale states.
-pub(super) const READ_STATES_MAX: usize = 256;
-/// An unanswered round is retried after this long, or when the leadership changes.
-const RETRY: Duration = Duration::from_millis(500);
+/// The readers that wait for a read index.
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    /// Must not be held during a call to raft, which may answer before it returns.
+    rounds: Mutex<Rounds>,
+    /// Wakes the round loop before its alarm.
+    due: Notify,
+}
+
+impl Readers {
+    pub(super) fn answer(&self, state: &ReadState) {
+        let (readers, is_due) = {
+            let (mut rounds, now) = (self.rounds.lock(), Instant::now());
+            (rounds.answer(&state.context, now), rounds.advance_alarm(now))
+        };
+        for reader in readers {
+            // The reader may have disconnected.
+            reader.send(state.index.get()).unwrap_or_default();
+        }
+        if is_due {
+            self.due.notify_one();
+        }
+    }
+}
 
 impl Server {
     /// Returns once local reads see everything that was acknowledged before the call.
@@ -35,10 +54,7 @@ impl Server {
     pub async fn linearizable_read(&self) -> Result<(), ApiError> {
         let limit = self.settings.request_timeout();
         let (sender, answer) = oneshot::channel();
-        self.readers.try_send(sender).map_err(|full| match full {
-            mpsc::error::TrySendError::Full(_) => ApiError::TooManyRequests,
-            mpsc::error::TrySendError::Closed(_) => ApiError::Stopped,
-        })?;
+        self.join_round(sender)?;
         let index = match tokio::time::timeout(limit, answer).await {
             Ok(Ok(index)) => index,
             Ok(Err(_)) => return Err(ApiError::Stopped),
@@ -57,83 +73,86 @@ impl Server {
             Err(_) => Err(ApiError::TimeoutWaitApplied),
         }
     }
-}
 
-/// The round loop: requests read indexes for the queued readers, and passes the answers on.
-pub(super) async fn run(
-    server: Arc<Server>,
-    mut readers: mpsc::Receiver<Waiting>,
-    mut answers: mpsc::Receiver<ReadState>,
-) {
-    let mut stop = server.stop.subscribe();
-    let serving = async {
-        let mut batch = Vec::new();
-        while readers.recv_many(&mut batch, READERS_MAX).await > 0 {
-            serve(&server, std::mem::take(&mut batch), &mut readers, &mut answers).await;
+    fn join_round(&self, reader: Waiting) -> Result<(), ApiError> {
+        let (context, is_due) = {
+            let (mut rounds, now) = (self.readers.rounds.lock(), Instant::now());
+            let context = rounds.join(reader)?.then(|| self.start_round(&mut rounds, now));
+            (context, rounds.advance_alarm(now))
+        };
+        if let Some(context) = context {
+            self.request_read_index(context);
         }
-    };
-    // Dropping the readers tells them that the member has stopped.
-    tokio::select! {
-        () = serving => {}
-        _ = stop.wait_for(Option::is_some) => {}
+        if is_due {
+            self.readers.due.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Starts the round or the retry that is due, if any. Returns when to call it again.
+    fn start_due_round(&self, is_lost: bool) -> Option<Instant> {
+        let (context, alarm) = {
+            let (mut rounds, now) = (self.readers.rounds.lock(), Instant::now());
+            let is_late = rounds.next_retry().is_some_and(|retry| retry <= now);
+            self.metrics.slow_read_indexes.add(is_late.into());
+            let is_due = ((is_lost || is_late) && rounds.prepare_retry(now))
+                || rounds.next_start(now).is_some_and(|start| start <= now);
+            (is_due.then(|| self.start_round(&mut rounds, now)), rounds.renew_alarm(now))
+        };
+        if let Some(context) = context {
+            self.request_read_index(context);
+        }
+        alarm
+    }
+
+    fn start_round(&self, rounds: &mut Rounds, now: Instant) -> Bytes {
+        // Each round has its own context, even a retry. Otherwise a late acknowledgement of an earlier
+        // one could confirm a deposed leader for all reads that it queued in between.
+        let context = Bytes::copy_from_slice(&self.ids.next().to_be_bytes());
+        rounds.start(context.clone(), now);
+        context
+    }
+
+    fn request_read_index(&self, context: Bytes) {
+        if self.raft.read_index(context).is_err() {
+            self.metrics.slow_read_indexes.add(1);
+        }
     }
 }
 
-/// Runs rounds for `first` and for later readers, until all are answered or have disconnected.
-async fn serve(
-    server: &Server,
-    first: Vec<Waiting>,
-    readers: &mut mpsc::Receiver<Waiting>,
-    answers: &mut mpsc::Receiver<ReadState>,
-) {
-    let (mut rounds, mut status) = (Rounds::default(), server.raft_status.clone());
-    let mut requested = Leadership::of(server, &status.borrow_and_update());
-    start(server, &mut rounds, first);
-    let mut retry_at = Instant::now() + RETRY;
-    while let Some(next_start) = rounds.next_start() {
-        let later = async {
-            sleep_until(next_start).await;
-            let mut batch = Vec::new();
-            readers.recv_many(&mut batch, READERS_MAX).await;
-            batch
-        };
+/// The round loop.
+pub(super) async fn run(server: Arc<Server>) {
+    let mut stop = server.stop.subscribe();
+    tokio::select! {
+        biased;
+        _ = stop.wait_for(Option::is_some) => {}
+        () = serve(&server) => {}
+    }
+    server.readers.rounds.lock().close();
+}
+
+async fn serve(server: &Server) {
+    let mut status = server.raft_status.clone();
+    let mut leadership = Leadership::of(server, &status.borrow());
+    let mut is_lost = false;
+    loop {
+        let alarm = server.start_due_round(std::mem::take(&mut is_lost));
+        coop::consume_budget().await;
         tokio::select! {
             biased;
-            Some(state) = answers.recv() => {
-                if rounds.answer(&state.context, state.index.get()) {
-                    retry_at = Instant::now() + RETRY;
-                }
-                continue;
+            () = leadership.changed(server, &mut status) => {
+                leadership = Leadership::of(server, &status.borrow());
+                // The requests in flight were probably dropped, and a new one has a better chance.
+                is_lost = leadership.is_responsive;
             }
-            // The requests are probably lost, so retry immediately.
-            () = requested.changed(server, &mut status) => tokio::task::yield_now().await,
-            () = sleep_until(retry_at) => server.metrics.slow_read_indexes.add(1),
-            batch = later, if rounds.readers() < READERS_MAX => {
-                start(server, &mut rounds, batch);
-                continue;
-            }
-        }
-        rounds.forget_disconnected();
-        if rounds.readers() > 0 {
-            requested = Leadership::of(server, &status.borrow_and_update());
-            start(server, &mut rounds, Vec::new());
-            retry_at = Instant::now() + RETRY;
+            () = server.readers.due.notified() => {}
+            Some(()) = async { sleep_until(alarm?).await; Some(()) } => {}
         }
     }
 }
 
-fn start(server: &Server, rounds: &mut Rounds, readers: Vec<Waiting>) {
-    // Each round has its own context, even a retry. Otherwise a late acknowledgement of an earlier
-    // one could confirm a deposed leader for all reads that it queued in between.
-    let context = Bytes::copy_from_slice(&server.ids.next().to_be_bytes());
-    rounds.start(context.clone(), readers, Instant::now());
-    if server.raft.read_index(context).is_err() {
-        server.metrics.slow_read_indexes.add(1);
-    }
-}
-
-/// The leadership under which a read index was requested.
-#[derive(Debug, Clone, Copy)]
+/// The leadership under which read indexes are requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Leadership {
     term: u64,
     is_responsive: bool,
@@ -148,19 +167,20 @@ impl Leadership {
         Self { term, is_responsive: status.has_responsive_leader(), has_committed }
     }
 
-    /// Resolves when a new request has a better chance than the one made under this leadership.
     async fn changed(self, server: &Server, status: &mut watch::Receiver<Status>) {
-        let is_new = |now: &Status| {
-            now.has_responsive_leader() && (!self.is_responsive || now.term.get() != self.term)
+        let reported = async {
+            if status.wait_for(|now| Self::of(server, now) != self).await.is_err() {
+                // Raft has exited, so the member is stopping.
+                std::future::pending::<()>().await;
+            }
         };
-        let elected = async { drop(status.wait_for(is_new).await) };
         let committed = async {
             let has_committed = |_: &u64| server.applied_term.load(Ordering::Acquire) >= self.term;
             let mut applied = server.applied.subscribe();
             drop(applied.wait_for(has_committed).await);
         };
         tokio::select! {
-            () = elected => {}
+            () = reported => {}
             () = committed, if !self.has_committed => {}
         }
     }

@@ -103,11 +103,10 @@ impl Server {
     /// See [`StartError`].
     pub fn start(settings: Settings, parts: Parts) -> Result<Arc<Self>, StartError> {
         let (apply, work) = crossbeam_channel::bounded(limits::APPLY_QUEUE_MAX);
-        let (read_states, answers) = mpsc::channel(read::READ_STATES_MAX);
-        let (readers, waiting) = mpsc::channel(read::READERS_MAX);
         let (renewals, to_renew) = mpsc::channel(leases::batch::WAITING_MAX);
         let (compaction_desired, compactions) = crossbeam_channel::bounded(1);
-        let outlets = outlets(&settings, &parts, apply.clone(), read_states)?;
+        let outlets = outlets(&settings, &parts, apply.clone())?;
+        let readers = Arc::clone(&outlets.readers);
         let (stop, transport) = (outlets.stop.clone(), Arc::clone(&outlets.transport));
         let v2 = v2::V2::new(&parts.machine.v2, outlets.appends.clone(), &parts.clock);
         let (snapshot, applied) = (parts.durable.snapshot.clone(), parts.durable.applied.get());
@@ -168,7 +167,7 @@ impl Server {
         server.meet_peers(&parts.remotes)?;
         server.spawn_applier(machine, snapshot, applied, work)?;
         server.spawn_workers(compactions)?;
-        server.spawn_tasks(waiting, answers, to_renew);
+        server.spawn_tasks(to_renew);
         server.spawn_for_some(parts.managed.as_ref(), first_election);
         Ok(server)
     }
@@ -242,13 +241,8 @@ impl Server {
         Ok(())
     }
 
-    fn spawn_tasks(
-        self: &Arc<Self>,
-        waiting: mpsc::Receiver<read::Waiting>,
-        answers: mpsc::Receiver<consensus::ReadState>,
-        to_renew: mpsc::Receiver<leases::batch::Waiting>,
-    ) {
-        tokio::spawn(read::run(Arc::clone(self), waiting, answers));
+    fn spawn_tasks(self: &Arc<Self>, to_renew: mpsc::Receiver<leases::batch::Waiting>) {
+        tokio::spawn(read::run(Arc::clone(self)));
         tokio::spawn(leader::watch(Arc::clone(self)));
         tokio::spawn(leases::watch_for_leadership(Arc::clone(self)));
         tokio::spawn(leases::run(Arc::clone(self)));
@@ -284,12 +278,11 @@ fn outlets(
     settings: &Settings,
     parts: &Parts,
     apply: crossbeam_channel::Sender<Input>,
-    reads: mpsc::Sender<consensus::ReadState>,
 ) -> Result<Outlets, StartError> {
     Ok(Outlets {
         transport: Arc::new(OnceLock::new()),
         apply,
-        reads,
+        readers: Arc::default(),
         stop: watch::Sender::new(None),
         heartbeats: Heartbeats::new(&parts.clock, &parts.metrics, settings.heartbeat),
         appends: settings.enable_v2.then(|| Appends::new(&parts.clock)),
