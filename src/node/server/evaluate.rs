@@ -21,6 +21,8 @@ use crate::allocator;
 const KEYS_AT_ONCE: usize = 1000;
 /// An inline read that exceeds this many bytes starts again on a blocking thread.
 const BYTES_AT_ONCE: usize = 8 * 1024 * 1024;
+/// After this many bytes, an inline read also starts again if it is likely to exceed that limit.
+const BYTES_SAMPLED: usize = 1024 * 1024;
 /// How often the end of a burst of large reads is checked for.
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -119,10 +121,10 @@ impl Server {
         R: Fn(&Kv, &AtomicBool, &mut KeepRecord<'_>) -> Result<T, ApiError> + Send + Sync + 'static,
     {
         if width <= KEYS_AT_ONCE {
-            let (abandoned, mut bytes) = (AtomicBool::new(false), 0_usize);
+            let (abandoned, mut records, mut bytes) = (AtomicBool::new(false), 0, 0);
             let response = read(&self.kv, &abandoned, &mut |size: RecordSize| {
-                bytes += size.read;
-                let is_kept = bytes <= BYTES_AT_ONCE && memory.add(size.kept);
+                (records, bytes) = (records + 1, bytes + size.read);
+                let is_kept = stays_inline(bytes, records, width) && memory.add(size.kept);
                 if !is_kept {
                     abandoned.store(true, Ordering::Relaxed);
                 }
@@ -172,6 +174,12 @@ impl Server {
     }
 }
 
+/// Whether a read of about `width` keys continues inline, after its first `records` had `bytes`. An
+/// abandoned read is wasted, so this decides early.
+fn stays_inline(bytes: usize, records: usize, width: usize) -> bool {
+    bytes <= BYTES_SAMPLED || bytes.saturating_mul(width.max(records)) / records <= BYTES_AT_ONCE
+}
+
 /// If a read is part of a burst, returns the freed memory to the system once that is over.
 fn trim_after_burst(memory: &Reservation) {
     let bursting = memory.account().filter(|it| memory.is_large() && it.is_pool_in_burst());
@@ -187,4 +195,20 @@ fn trim_after_burst(memory: &Reservation) {
         IS_TRIM_PENDING.store(false, Ordering::Release);
         drop(tokio::task::spawn_blocking(allocator::trim).await);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_that_will_be_too_large_leaves_the_worker_early() {
+        let abandoned_at = |record_bytes: usize, count: usize, width: usize| {
+            (1..=count).find(|records| !stays_inline(records * record_bytes, *records, width))
+        };
+        assert_eq!(abandoned_at(100 << 10, 100, 100), Some(11));
+        assert_eq!(abandoned_at(100 << 10, 81, 81), None);
+        assert_eq!(abandoned_at(100 << 10, 100, 1), Some(82), "the width is only an estimate");
+        assert_eq!(abandoned_at(100 << 10, 1, 1000), None, "a filter may pass only a few keys");
+    }
 }
