@@ -12,7 +12,7 @@ use std::{
 use backup::SnapshotUse;
 use base::ErrorChain;
 pub use rescue::Verdict;
-use rescue::{Doubt, Report, RescueError, Uncertainty, Workspace};
+use rescue::{AfterGap, Doubt, Report, RescueError, Uncertainty, Workspace};
 use serde::Serialize;
 use verdict::{Expected, NotPassed};
 
@@ -33,6 +33,7 @@ pub struct RescueRequest {
     pub sources: Vec<PathBuf>,
     pub to: Option<PathBuf>,
     pub allow_weaker_auth: bool,
+    pub merge_later: bool,
 }
 
 /// The result, as `--output json` prints it.
@@ -40,7 +41,7 @@ pub struct RescueRequest {
 pub struct Rescued {
     #[serde(flatten)]
     pub report: Report,
-    /// The number of doubtful keys for each reason.
+    /// The number of doubtful keys by their most serious reason.
     pub doubtful_keys: BTreeMap<Doubt, u64>,
     /// The snapshot, if one was written and tested.
     pub file: Option<String>,
@@ -114,12 +115,17 @@ fn build(
     let progress = &|name, bytes, total| meter.set(name, bytes, total);
     let workspace =
         Workspace { disk: Arc::new(environment.watched_disk()), scratch: &work, progress };
-    let report =
-        rescue::rescue(&request.sources, request.to.as_ref().map(|_| &*snapshot), &workspace)
-            .map_err(|error| failure(&error, request))?;
+    let after_gap = if request.merge_later { AfterGap::Merge } else { AfterGap::Ignore };
+    let report = rescue::rescue(
+        &request.sources,
+        request.to.as_ref().map(|_| &*snapshot),
+        after_gap,
+        &workspace,
+    )
+    .map_err(|error| failure(&error, request))?;
     private_dir::remove(&work)?;
     let mut doubtful_keys = BTreeMap::new();
-    report.doubtful.iter().for_each(|it| *doubtful_keys.entry(it.0).or_default() += 1);
+    report.doubtful.iter().for_each(|it| *doubtful_keys.entry(it.reason()).or_default() += 1);
     let mut rescued =
         Rescued { report, doubtful_keys, file: None, doubtful_file: None, commands: Vec::new() };
     let report = &rescued.report;
@@ -138,8 +144,11 @@ fn build(
     }
     disk.rename(&snapshot, to)?;
     let version = report.etcd_version.as_deref().unwrap_or(ASSUMED_VERSION);
-    // The log does not show by how much an earlier restore has raised the revision.
-    let lag = if report.uncertain.contains(&Uncertainty::Unlinked) { REVISION_BUMP } else { 0 };
+    // An earlier restore may have raised the revision, without a trace in the log.
+    let is_unknown = report.uncertain.contains(&Uncertainty::Unlinked)
+        || report.uncertain.contains(&Uncertainty::Revision);
+    let lag =
+        report.highest_revision - report.revision + if is_unknown { REVISION_BUMP } else { 0 };
     let voters = &report.voters;
     let facts = RestoreFacts { version, voters, lag, is_kubernetes, alarms: &alarms };
     let file = rescued.file.insert(to.display().to_string());

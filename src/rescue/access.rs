@@ -14,6 +14,7 @@ use crate::{
     effects::Effect,
     error::RescueError,
     log::effects,
+    permissions,
     report::{Access, Uncertainty},
 };
 
@@ -41,7 +42,7 @@ pub(crate) fn check(draft: &Draft<'_>) -> Result<Access, RescueError> {
         tree.is_latest && is_last && tree.revision.is_none_or(|it| it >= draft.end.revision)
     } else {
         true
-    } && evidence.leads(tree, draft.end.index);
+    } && (evidence.leads(tree, draft.end.index) || has_no_change_in_gaps(draft));
     let is_whole = tree.has_whole(&AUTH);
     if is_whole && is_continued && has_current_pages(draft)? {
         return Ok(Access::Intact);
@@ -55,11 +56,23 @@ pub(crate) fn check(draft: &Draft<'_>) -> Result<Access, RescueError> {
                 .iter()
                 .any(|it| it.index >= write.index && it.buckets.tables.is_auth_enabled())
     });
-    Ok(match (was_open, is_whole) {
+    let is_unused = is_whole && draft.gap.is_some() && !permissions::is_used(evidence);
+    Ok(match (was_open || is_unused, is_whole) {
         (true, _) => Access::Unused,
         (false, true) => Access::Outdated,
         (false, false) => Access::Lost,
     })
+}
+
+/// Every change to users and roles raises the auth revision, and so does disabling authentication.
+/// A request behind the last gap that has the rescued revision shows that the gaps hide none.
+fn has_no_change_in_gaps(draft: &Draft<'_>) -> bool {
+    let (log, tables) = (&draft.evidence.log, &draft.tables);
+    let latest = log.run_until(draft.end.index).iter().map(|it| it.auth_revision).max();
+    draft.gap.is_some()
+        && draft.auth.matches_log
+        && tables.is_auth_enabled()
+        && latest == Some(tables.auth_revision())
 }
 
 /// Pages of users and roles do not show their age. If they are current, applying the logged changes

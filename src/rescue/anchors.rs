@@ -2,6 +2,7 @@
 //! not depend on a consistent index, which may be lost or belong to another moment.
 
 use std::{
+    cmp::Reverse,
     collections::{HashMap, HashSet},
     io,
 };
@@ -16,6 +17,9 @@ use crate::{
     rows::{Content, KeyId, Pool, Proof, Row},
 };
 
+/// Fewer estimates than this can agree by chance.
+const ESTIMATES_MIN: usize = 3;
+
 /// The revision after an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Position {
@@ -25,7 +29,7 @@ pub(crate) struct Position {
 
 impl Position {
     /// The revision at `index`, if every entry in between created one.
-    fn extended_to(self, index: u64) -> i64 {
+    pub(crate) fn extended_to(self, index: u64) -> i64 {
         self.revision + (index.cast_signed() - self.index.cast_signed())
     }
 }
@@ -79,8 +83,35 @@ impl Anchors {
         let position = |it: &Row| Position { index: puts.matching(it)[0], revision: it.rev.main };
         let mut all: Vec<_> = rows.filter(|it| counts[&it.content] == 1).map(position).collect();
         all.dedup_by_key(|it| it.revision);
-        // A request that repeats an older row gives a false match. An entry creates at most one
-        // revision, so the true matches form a chain in which index minus revision never falls.
+        // A request that repeats an older row gives a false match.
+        Self::longest_chain(&all)
+    }
+
+    /// Estimates further positions: a comparison usually names the revision of its key's last put.
+    /// Nothing proves these, so they serve only for guesses.
+    pub(crate) fn estimate(&self, log: &Log) -> Self {
+        let (mut written, mut all) = (HashMap::<KeyId, u64>::new(), Vec::new());
+        for (entry, effect) in effects(&log.entries) {
+            if let Effect::Compare(it) = effect
+                && let Some((revision, index)) =
+                    it.expected_revision().zip(written.get(&it.key).copied())
+                && log.is_whole(index, entry.index)
+            {
+                all.push(Position { index, revision });
+            }
+            written.extend(effect.written_key().map(|it| (it, entry.index)));
+        }
+        all.retain(|it| self.allow(*it));
+        all.extend(&self.0);
+        all.sort_unstable_by_key(|it| (it.revision, Reverse(it.index)));
+        all.dedup();
+        let chain = Self::longest_chain(&all);
+        if chain.0.len() < ESTIMATES_MIN { Self::default() } else { chain }
+    }
+
+    /// An entry creates at most one revision, so true positions form a chain in which index minus
+    /// revision never falls. `all` is sorted by revision.
+    fn longest_chain(all: &[Position]) -> Self {
         let (mut ends, mut previous) = (Vec::<usize>::new(), Vec::new());
         for (number, it) in all.iter().enumerate() {
             let length = ends.partition_point(|end| all[*end].extended_to(it.index) >= it.revision);
@@ -102,6 +133,10 @@ impl Anchors {
         let before = earlier.last().map_or((1, END), |it| (it.revision, it.extended_to(index)));
         let after = later.first().map_or((1, END), |it| (it.extended_to(index), it.revision - 1));
         (before.0.max(after.0), before.1.min(after.1))
+    }
+
+    pub(crate) fn has(&self, index: u64) -> bool {
+        self.0.binary_search_by_key(&index, |it| it.index).is_ok()
     }
 
     pub(crate) fn allow(&self, position: Position) -> bool {

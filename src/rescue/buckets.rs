@@ -18,6 +18,7 @@ use crate::{
 
 pub(crate) const AUTH: [Bucket; 3] = [Bucket::Auth, Bucket::AuthRoles, Bucket::AuthUsers];
 pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
+const AUTH_REVISION: &[u8] = b"authRevision";
 pub(crate) const INDEX: &[u8] = b"consistent_index";
 pub(crate) const TERM: &[u8] = b"term";
 pub(crate) const SCHEDULED: &[u8] = b"scheduledCompactRev";
@@ -62,6 +63,10 @@ impl Tables {
         for name in [SCHEDULED, FINISHED].into_iter().filter(|_| revision > 1) {
             self[Bucket::Meta].insert(name.to_vec(), Rev::first(revision).encode(false));
         }
+    }
+
+    pub(crate) fn auth_revision(&self) -> u64 {
+        self[Bucket::Auth].get(AUTH_REVISION).and_then(|it| number(it)).unwrap_or(0)
     }
 
     pub(crate) fn is_auth_enabled(&self) -> bool {
@@ -186,7 +191,7 @@ fn belongs(bucket: Bucket, key: &[u8], value: &[u8]) -> bool {
         _ if key.len() > 1 << 15 => false,
         (Bucket::Alarm, _) => value.is_empty() && AlarmMember::decode(key).is_ok(),
         (Bucket::Auth, AUTH_ENABLED) => matches!(value, [0 | 1]),
-        (Bucket::Auth, b"authRevision") | (Bucket::Meta, INDEX | TERM) => number(value).is_some(),
+        (Bucket::Auth, AUTH_REVISION) | (Bucket::Meta, INDEX | TERM) => number(value).is_some(),
         (Bucket::Auth | Bucket::Key, _) => false,
         (Bucket::AuthRoles, _) => authpb::Role::decode(value).is_ok_and(|it| it.name == key),
         (Bucket::AuthUsers, _) => authpb::User::decode(value)

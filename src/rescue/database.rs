@@ -44,6 +44,8 @@ pub(crate) struct Tree {
     pub(crate) revision: Option<i64>,
     /// Whether `index` is known to refer to the log at hand.
     pub(crate) matches_log: bool,
+    /// Whether it joined the log without a term that could confirm that.
+    pub(crate) lacks_term: bool,
     /// Whether the newest meta page names it, and no root is newer.
     pub(crate) is_latest: bool,
     /// Whether bbolt has released its pages, and may have reused some.
@@ -76,6 +78,15 @@ impl Tree {
     /// Obsolete rows up to this revision have all been removed.
     pub(crate) fn finished(&self) -> i64 {
         self.buckets.tables.revision(FINISHED)
+    }
+
+    /// Whether etcd has created its buckets, and has applied nothing to them.
+    pub(crate) fn is_new(&self) -> bool {
+        let is_empty = |it: Bucket| self.buckets.tables[it].is_empty();
+        (self.index, self.compacted()) == (0, 0)
+            && self.rows.is_empty()
+            && self.buckets.faults.is_empty()
+            && [Bucket::AuthUsers, Bucket::AuthRoles, Bucket::Lease].into_iter().all(is_empty)
     }
 
     pub(crate) fn has(&self, rev: Rev) -> bool {

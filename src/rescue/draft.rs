@@ -31,9 +31,11 @@ pub(crate) struct Draft<'a> {
     /// For each replay, the index that it started after, and the last that it got right.
     pub(crate) replayed: Vec<(u64, u64)>,
     pub(crate) end: Position,
+    /// Where the replay stopped, if the writes behind that gap in the log were merged.
+    pub(crate) gap: Option<Position>,
     /// The small buckets at `end`.
     pub(crate) tables: Tables,
-    pub(crate) doubts: BTreeMap<KeyId, Doubt>,
+    pub(crate) doubts: BTreeMap<KeyId, BTreeSet<Doubt>>,
     pub(crate) uncertain: BTreeSet<Uncertainty>,
 }
 
@@ -85,6 +87,7 @@ impl<'a> Draft<'a> {
             lost,
             replayed: Vec::new(),
             end: Position { index: newest.index, revision },
+            gap: None,
             tables: Tables::default(),
             doubts: BTreeMap::new(),
             uncertain: BTreeSet::new(),
@@ -99,7 +102,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn doubt(&mut self, key: KeyId, doubt: Doubt) {
-        self.doubts.entry(key).and_modify(|it| *it = doubt.min(*it)).or_insert(doubt);
+        self.doubts.entry(key).or_default().insert(doubt);
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     cell::Cell,
-    cmp::Reverse,
     path::{Path, PathBuf},
 };
 
@@ -11,13 +10,14 @@ use datadir::stock::{NEWEST_KNOWN, STORAGE_VERSION, major_minor};
 use disk::Open;
 
 use crate::{
-    anchors::{Anchors, Position, Puts},
+    anchors::{Anchors, Puts},
     buckets::TERM,
     database::{self, Condition, Tree},
     effects::Effect,
     error::RescueError,
     history::{self, File, Files},
     log::{Log, MemberLog, effects},
+    permissions, placement,
     report::{Damage, DamageKind},
     rows::{Pool, Proof, Rev, Row},
     sources::{self, Source},
@@ -71,6 +71,9 @@ impl<'a> Evidence<'a> {
                     it.damage.extend(mismatch(path, tree, log));
                 }
             }
+            for path in &source.leftovers {
+                it.add_leftover(path, log.as_ref())?;
+            }
             logs.extend(log);
         }
         if sources.iter().any(|it| it.databases.is_empty()) {
@@ -81,8 +84,21 @@ impl<'a> Evidence<'a> {
         it.sources = sources;
         it.log.merge(logs)?;
         it.merge_rows()?;
-        it.place_trees();
+        placement::place_trees(&mut it);
+        let found = permissions::of_log(&it)?;
+        it.log.entries.iter_mut().zip(found).for_each(|(entry, it)| entry.permission = it);
         Ok(it)
+    }
+
+    /// An unfinished copy is no damage. It has no tree, but its rows count.
+    fn add_leftover(&mut self, path: &Path, log: Option<&MemberLog>) -> Result<(), RescueError> {
+        let (number, known) = (self.pool.files.len(), self.damage.len());
+        self.add_database(path, log)?;
+        if self.trees.iter().all(|it| it.file != number) {
+            self.damage.truncate(known);
+            self.files.get(&number).into_iter().for_each(|it| it.condition.set(Condition::Holed));
+        }
+        Ok(())
     }
 
     fn add_database(&mut self, path: &Path, log: Option<&MemberLog>) -> Result<(), RescueError> {
@@ -95,6 +111,14 @@ impl<'a> Evidence<'a> {
         self.pool.files.push(opened.file);
         let progress = |done| (workspace.progress)("reading a database", done, total);
         let mut found = database::examine(&self.pool, number, opened.is_checksummed, &progress)?;
+        // etcd creates a database in the place of a lost one, before it notices the loss.
+        let is_replacement = log.is_some_and(|it| it.snapshot > 0)
+            && found.rows.is_empty()
+            && found.trees.first().is_some_and(Tree::is_new);
+        if is_replacement || found.damage == [DamageKind::DatabaseUnused] {
+            self.damage.push(DamageKind::DatabaseUnused.at(path));
+            return Ok(());
+        }
         if self.damage.contains(&DamageKind::Checksum.at(path)) {
             // Something has changed, and it can be any byte.
             found.condition = found.condition.max(Condition::Holed);
@@ -138,6 +162,7 @@ impl<'a> Evidence<'a> {
         let copies = self.rows.chunk_by(|a, b| a.rev == b.rev);
         self.rows = copies.map(|it| history::best(it, &self.files, &puts)).collect();
         self.anchors = Anchors::find(&self.rows, &puts);
+        self.anchors = placement::without_repetitions(self);
         for row in &mut self.rows {
             let Row { file, is_reachable, .. } = *row;
             if !self.anchors.confirm(row, &puts, &self.log, &self.pool)? && is_reachable {
@@ -147,44 +172,6 @@ impl<'a> Evidence<'a> {
         self.emptied.sort_unstable();
         self.emptied.dedup_by(|next, kept| next.1 <= kept.1);
         Ok(())
-    }
-
-    /// Finds each tree's place in the log, and sorts the trees.
-    fn place_trees(&mut self) {
-        let (log, anchors) = (&self.log, &self.anchors);
-        for tree in &mut self.trees {
-            let file = &self.files[&tree.file];
-            let revision = tree.revision.unwrap_or(file.revision);
-            let fits = |index: &u64| anchors.allow(Position { index: *index, revision });
-            if !tree.matches_log && !anchors.0.is_empty() {
-                // A restore renumbers the entries.
-                let restored = log.restored_at.filter(|_| file.is_sound());
-                let own = (tree.revision.is_none() && anchors.bounds(tree.index).0 <= revision)
-                    .then_some(tree.index);
-                let index = own.or_else(|| [tree.index].into_iter().chain(restored).find(fits));
-                (tree.matches_log, tree.index) = (index.is_some(), index.unwrap_or(0));
-            } else if tree.revision.is_some() && !fits(&tree.index) {
-                if !tree.is_abandoned {
-                    file.expose();
-                }
-                tree.revision = tree.revision.filter(|_| file.is_sound());
-            }
-            // An interrupted commit also leaves later rows, but only a compaction frees old pages.
-            let mut later = effects(log.between(tree.index, u64::MAX));
-            let may_compact = tree.compacted() > tree.finished()
-                || !log.is_whole(tree.index, log.last().max(tree.index + 1))
-                || later.any(|it| matches!(it.1, Effect::Compact(_)));
-            if file.is_sound() && file.revision > revision && may_compact {
-                file.expose();
-            }
-        }
-        let files = &self.files;
-        self.trees.sort_by_key(|it| {
-            let file = &files[&it.file];
-            // Without anchors, it is unknown whether the files number their entries alike.
-            let revision = if anchors.0.is_empty() { file.revision } else { 0 };
-            (Reverse((revision, it.index, it.revision)), file.condition.get())
-        });
     }
 
     /// A tree without a file was not read, and so has no damage.

@@ -1,11 +1,7 @@
 //! Makes the best of lost revisions that cannot be replayed: drops rows that are evidently obsolete,
 //! and takes values from the log. The revisions stay lost, so nothing here makes a rescue complete.
 
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    ops::Bound,
-    rc::Rc,
-};
+use std::collections::{HashMap, HashSet};
 
 use backend::Bucket;
 use prost::Message;
@@ -13,13 +9,14 @@ use wire::mvccpb::KeyValue;
 
 use crate::{
     draft::{Draft, free_rev},
-    effects::{Effect, Guard},
+    effects::Effect,
     error::RescueError,
+    guesses::{Change, Guesses, Place},
     leases,
-    log::Logged,
+    permissions::Permission,
     ranges::END,
     report::{Doubt, Uncertainty},
-    rows::{Content, KeyId, Origin, Rev, Row},
+    rows::{KeyId, Origin, Rev, Row},
 };
 
 /// Improves the compacted revisions, on which every replay builds.
@@ -38,10 +35,30 @@ pub(crate) fn after_replay(draft: &mut Draft<'_>) -> Result<(), RescueError> {
     }
     drop_compacted(draft, draft.evidence.logged_compaction());
     follow_log(draft, draft.compacted + 1, last)?;
+    finish(draft, last);
+    Ok(())
+}
+
+/// Adds the writes behind the gap at which the replay stopped, at `revision`.
+pub(crate) fn after_gap(draft: &mut Draft<'_>, revision: i64) -> Result<(), RescueError> {
+    follow_log(draft, revision + 1, END)?;
+    finish(draft, END);
+    Ok(())
+}
+
+fn finish(draft: &mut Draft<'_>, last: i64) {
+    let (evidence, named) = (draft.evidence, draft.evidence.log.named_revision());
     let newest = draft.rows.keys().next_back().map_or(0, |it| it.main);
     draft.end.revision = draft.end.revision.max(newest);
+    if last == END {
+        // The snapshot itself has the highest revision, so that any tool restores it above that.
+        draft.end.revision = draft.end.revision.max(named.unwrap_or(0));
+        let is_known = named.is_some() || !evidence.anchors.0.is_empty() || draft.gap.is_some();
+        draft
+            .uncertain
+            .extend((!is_known && evidence.log.has_writes()).then_some(Uncertainty::Revision));
+    }
     drop_expired(draft);
-    Ok(())
 }
 
 /// If a compaction has removed a row, it has also removed the key's earlier rows.
@@ -79,63 +96,17 @@ fn drop_expired(draft: &mut Draft<'_>) {
     draft.rows.retain(|_, it| !expired.contains(&it.content.key));
 }
 
-type Put<'a> = (&'a Logged, Content);
-
-/// What the log suggests about keys whose last row precedes it.
-#[derive(Default)]
-struct Guesses<'a> {
-    /// The keys that seem to exist, with their lowest possible revision.
-    existing: BTreeMap<Rc<[u8]>, (KeyId, i64, Origin)>,
-    /// The last change of each key, with its revision. A deletion has no put.
-    changes: BTreeMap<KeyId, (i64, Option<Put<'a>>)>,
-}
-
 /// Follows the entries that were not replayed, and that belong between two revisions.
 fn follow_log(draft: &mut Draft<'_>, first: i64, last: i64) -> Result<(), RescueError> {
     let (evidence, pool) = (draft.evidence, &draft.evidence.pool);
-    let known = draft.rows.range(..Rev::first(last + 1)).map(|it| (it.1.content.key, it.0.main));
-    let newest: HashMap<KeyId, i64> = known.collect();
-    let (mut rows, mut guesses) = (draft.live(last).into_iter().peekable(), Guesses::default());
-    let is_replayed = |index| draft.replayed.iter().any(|it| it.0 < index && index <= it.1);
-    let entries = evidence.log.between(
-        0,
-        if last == END {
-            u64::MAX
-        } else {
-            draft.end.index.max(evidence.anchors.0.last().map_or(0, |it| it.index))
-        },
-    );
-    for entry in entries.iter().filter(|it| !is_replayed(it.index)) {
-        let (low, high) = if evidence.anchors.0.is_empty() {
-            (draft.end.revision + 1, END)
-        } else {
-            (evidence.anchors.bounds(entry.index - 1).0 + 1, evidence.anchors.bounds(entry.index).1)
-        };
-        if low > high || !(first..=last).contains(&low) {
-            continue;
-        }
-        while let Some(row) = rows.next_if(|it| it.rev.main < low) {
-            let key = row.content.key;
-            guesses.existing.insert(pool.name(key), (key, row.rev.main, row.origin));
-        }
-        let hole = draft.lost.first_in(low, high.min(last));
-        for effect in &entry.effects {
-            match (effect, hole) {
-                (Effect::Put(put, guard), Some(revision)) if newest.get(&put.key) < Some(&low) => {
-                    guesses.put(pool.name(put.key), *guard, revision, (entry, *put));
-                }
-                // A compaction removes tombstones, so a deletion needs no hole to hide in.
-                (Effect::Delete(key, end, guard), _) if hole.is_some() || first == 0 => {
-                    guesses.delete(&pool.name(*key), end, *guard, low, first > 0);
-                }
-                _ => {}
-            }
-        }
-    }
-    let changes = guesses.changes;
-    draft.rows.retain(|rev, it| changes.get(&it.content.key).is_none_or(|it| rev.main >= it.0));
-    for (key, (revision, put)) in changes {
-        let Some((entry, put)) = put else {
+    let Guesses { changes, disputed, .. } = guess(draft, first, last);
+    draft
+        .rows
+        .retain(|rev, it| changes.get(&it.content.key).is_none_or(|it| rev.main >= it.revision));
+    disputed.into_iter().for_each(|it| draft.doubt(it, Doubt::Disputed));
+    for (key, Change { entry, revision, put }) in changes {
+        draft.uncertain.extend((!entry.permission.is_certain()).then_some(Uncertainty::Refused));
+        let Some(put) = put else {
             if first > 0 {
                 draft.doubt(key, Doubt::Inferred);
             }
@@ -156,43 +127,53 @@ fn follow_log(draft: &mut Draft<'_>, first: i64, last: i64) -> Result<(), Rescue
     Ok(())
 }
 
-impl<'a> Guesses<'a> {
-    fn put(&mut self, name: Rc<[u8]>, guard: Guard, revision: i64, put: Put<'a>) {
-        let lowest = match (guard, self.existing.get(&name)) {
-            (Guard::Revision(expected), Some(it)) if expected < it.1 => return,
-            // A tree has this key, so the write most likely failed.
-            (Guard::Other, Some((_, _, Origin::Vouched))) => return,
-            (Guard::Revision(expected), _) => revision.max(expected.saturating_add(1)),
-            _ => revision,
-        };
-        self.existing.insert(name, (put.1.key, lowest, Origin::Inferred));
-        self.changes.insert(put.1.key, (revision, Some(put)));
-    }
-
-    fn delete(
-        &mut self,
-        key: &[u8],
-        end: &[u8],
-        guard: Guard,
-        revision: i64,
-        overrules_tree: bool,
-    ) {
-        let holds = match guard {
-            Guard::None => true,
-            Guard::Revision(expected) => self.existing.get(key).is_some_and(|it| expected >= it.1),
-            Guard::Other => false,
-        };
-        let end = match end {
-            _ if !holds => return,
-            [] => Bound::Included(key),
-            [0] => Bound::Unbounded,
-            end => Bound::Excluded(end.max(key)),
-        };
-        let names = self.existing.range::<[u8], _>((Bound::Included(key), end));
-        for name in names.map(|it| Rc::clone(it.0)).collect::<Vec<_>>() {
-            let removed = self.existing.remove(&name);
-            let removed = removed.filter(|it| overrules_tree || it.2 != Origin::Vouched);
-            self.changes.extend(removed.map(|it| (it.0, (revision, None))));
+fn guess<'a>(draft: &Draft<'a>, first: i64, last: i64) -> Guesses<'a> {
+    let evidence = draft.evidence;
+    let (anchors, estimates) = (&evidence.anchors, evidence.anchors.estimate(&evidence.log));
+    let mut rows = draft.rows.range(..Rev::first(last + 1)).map(|it| it.1).peekable();
+    let newest = rows.clone().map(|it| (it.content.key, it.rev.main)).collect();
+    let mut guesses = Guesses::new(&evidence.pool, newest, first == 0);
+    let anchored = anchors.0.last().map_or(0, |it| it.index);
+    let until = if last == END { u64::MAX } else { draft.end.index.max(anchored) };
+    // The next index, and the highest revision before the last gap.
+    let (mut next, mut start) = (0, 0);
+    for entry in evidence.log.between(0, until) {
+        let (index, (low, high)) = (entry.index, bounds(draft, entry.index));
+        let (likely_low, likely_high) = estimates.bounds(index);
+        let likely_low = likely_low.max(estimates.bounds(index - 1).0 + 1);
+        let likely = (low.max(likely_low), high.min(likely_high));
+        if std::mem::replace(&mut next, index + 1) != index {
+            start = high;
+            guesses.skip_gap(likely.1);
         }
+        while let Some(row) = rows.next_if(|it| it.rev.main < low) {
+            guesses.add_row(row, draft.lost.first_in(row.rev.main + 1, start).is_none());
+        }
+        if entry.permission == Permission::Refused {
+            continue;
+        }
+        let hole = draft.lost.first_in(low, high.min(last));
+        let place = Place { entry, low, high, likely, hole };
+        let is_replayed = draft.replayed.iter().any(|it| it.0 < index && index <= it.1);
+        // A compaction removes tombstones, so a deletion before it needs no hole to hide in.
+        let may_hide = hole.is_some() || (first == 0 && low <= high);
+        if may_hide && !is_replayed && (first..=last).contains(&low) {
+            guesses.follow(&place, anchors.has(index));
+        } else {
+            guesses.pass(&place);
+        }
+    }
+    guesses
+}
+
+/// The lowest and highest revision that an entry can have created.
+fn bounds(draft: &Draft<'_>, index: u64) -> (i64, i64) {
+    let anchors = &draft.evidence.anchors;
+    let (low, high) = (anchors.bounds(index - 1).0 + 1, anchors.bounds(index).1);
+    match draft.gap {
+        Some(gap) if index > gap.index => (gap.revision + 1, gap.extended_to(index)),
+        Some(gap) => (low, high.min(gap.revision)),
+        None if anchors.0.is_empty() => (draft.end.revision + 1, END),
+        None => (low, high),
     }
 }

@@ -1,6 +1,6 @@
 //! Lists what a draft leaves unproven, and gives the verdict. It reads no file.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use backend::Bucket;
 
@@ -11,7 +11,7 @@ use crate::{
     effects::Effect,
     log::effects,
     ranges::END,
-    report::{Access, DamageKind, Doubt, Later, Report, Uncertainty, Verdict},
+    report::{Access, DamageKind, Doubt, DoubtfulKey, Later, Report, Uncertainty, Verdict},
     rows::{KeyId, Origin, Proof, Rev, Row},
 };
 
@@ -25,9 +25,8 @@ pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
     }
     let live = draft.live(END);
     let doubts = doubts(draft, &live, lost_revisions.last().map_or(0, |it| it.1));
-    let mut doubtful: Vec<_> =
-        doubts.into_iter().map(|(key, it)| (it, evidence.pool.name(key).to_vec())).collect();
-    doubtful.sort_unstable();
+    let doubtful =
+        sorted(doubts.into_iter().map(|(key, it)| (evidence.pool.name(key).to_vec(), it)));
     uncertain.extend(relies_on_mixed_file(draft).then_some(Uncertainty::OldPages));
     let is_proven = lost_revisions.is_empty() && doubtful.is_empty() && uncertain.is_empty();
     let committed = log.commit.max(draft.newest.index);
@@ -39,7 +38,9 @@ pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
         },
         damage: evidence.damage.clone(),
         revision: end.revision,
+        highest_revision: end.revision.max(log.named_revision().unwrap_or(0)),
         keys: live.len() as u64,
+        unchecked_values: live.iter().filter(|it| it.proof < Proof::Confirmed).count() as u64,
         leases: draft.tables[Bucket::Lease].len(),
         users: draft.tables[Bucket::AuthUsers].len(),
         v2_keys: false,
@@ -51,7 +52,7 @@ pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
         later_writes: if log.last().max(log.commit) > end.index {
             Later::Lost
         } else if log.witnesses.is_empty()
-            || draft.replayed.last().map(|it| it.1) != Some(log.last())
+            || (draft.gap.is_none() && draft.replayed.last().map(|it| it.1) != Some(log.last()))
             || evidence.trees.iter().any(|it| it.index > log.last())
             || uncertain.contains(&Uncertainty::End)
         {
@@ -59,10 +60,26 @@ pub(crate) fn report(draft: &Draft<'_>, access: Access) -> Report {
         } else {
             Later::NoSign
         },
+        writes_after_gap: log.writes_after(draft.gap.unwrap_or(end).index),
+        files_without_term: files_without_term(draft),
         uncertain,
         etcd_version: None,
         voters: Vec::new(),
     }
+}
+
+fn sorted(doubts: impl IntoIterator<Item = (Vec<u8>, BTreeSet<Doubt>)>) -> Vec<DoubtfulKey> {
+    let mut all: Vec<_> =
+        doubts.into_iter().map(|(key, reasons)| DoubtfulKey { key, reasons }).collect();
+    let rank = |it: &DoubtfulKey| (!it.reasons.iter().any(|it| it.is_probable()), it.reason());
+    all.sort_unstable_by(|a, b| (rank(a), &a.key).cmp(&(rank(b), &b.key)));
+    all
+}
+
+fn files_without_term(draft: &Draft<'_>) -> Vec<String> {
+    let trees = [draft.newest, draft.auth, draft.leases].into_iter().filter(|it| it.lacks_term);
+    let files = BTreeSet::from_iter(trees.map(|it| &draft.evidence.files[&it.file].path));
+    files.into_iter().map(|it| it.display().to_string()).collect()
 }
 
 /// Completes the report of the chosen draft.
@@ -70,6 +87,12 @@ pub(crate) fn add_cluster(report: &mut Report, cluster: &Cluster, draft: &Draft<
     let evidence = draft.evidence;
     let mixed = evidence.files.values().filter(|it| it.condition.get() == Condition::Mixed);
     report.damage.extend(mixed.map(|it| DamageKind::Inconsistent.at(&it.path)));
+    let live = draft.live(END);
+    for (number, file) in &evidence.files {
+        let damaged = live.iter().filter(|it| it.file == *number && it.proof == Proof::Damaged);
+        let count = damaged.count() as u64;
+        report.damage.extend((count > 0).then(|| DamageKind::Values { count }.at(&file.path)));
+    }
     report.damage.extend(cluster.damage.iter().cloned());
     report.damage.sort_by(|a, b| a.path.cmp(&b.path));
     let voters: Vec<_> = cluster.members.iter().filter(|it| !it.is_learner).collect();
@@ -109,16 +132,15 @@ fn doubt_uncommitted(report: &mut Report, draft: &Draft<'_>, voters: &[u64]) {
     // An entry creates at most one revision.
     let first = draft.end.revision - report.uncommitted_entries.cast_signed() + 1;
     let rows = draft.rows.range(Rev::first(first)..).map(|it| it.1).filter(|it| !it.is_reachable);
-    let mut doubts: BTreeMap<_, _> = report.doubtful.drain(..).map(|it| (it.1, it.0)).collect();
+    let mut doubts: BTreeMap<_, _> =
+        report.doubtful.drain(..).map(|it| (it.key, it.reasons)).collect();
     for row in rows {
-        let doubt = doubts.entry(pool.name(row.content.key).to_vec()).or_insert(Doubt::Inferred);
-        *doubt = Doubt::Inferred.min(*doubt);
+        doubts.entry(pool.name(row.content.key).to_vec()).or_default().insert(Doubt::Inferred);
     }
-    report.doubtful = doubts.into_iter().map(|it| (it.1, it.0)).collect();
-    report.doubtful.sort_unstable();
+    report.doubtful = sorted(doubts);
 }
 
-fn doubts(draft: &Draft<'_>, live: &[&Row], last_lost: i64) -> BTreeMap<KeyId, Doubt> {
+fn doubts(draft: &Draft<'_>, live: &[&Row], last_lost: i64) -> BTreeMap<KeyId, BTreeSet<Doubt>> {
     let evidence = draft.evidence;
     let firm = evidence.rows.iter().filter(|it| it.is_put() || it.proof >= Proof::OneBlock);
     let newest: HashMap<KeyId, i64> = firm.map(|it| (it.content.key, it.rev.main)).collect();
@@ -143,11 +165,34 @@ fn doubts(draft: &Draft<'_>, live: &[&Row], last_lost: i64) -> BTreeMap<KeyId, D
             (row.proof == Proof::Spanning && !is_in_sound_tree, Doubt::MaybeTorn),
             (last_lost > settled.max(revision), Doubt::MaybeOutdated),
         ];
-        if let Some((_, doubt)) = reasons.into_iter().find(|it| it.0) {
-            doubts.entry(key).and_modify(|it| *it = doubt.min(*it)).or_insert(doubt);
+        for (_, doubt) in reasons.into_iter().filter(|it| it.0) {
+            doubts.entry(key).or_default().insert(doubt);
         }
     }
+    for key in lost_keys(draft) {
+        doubts.entry(key).or_default().insert(Doubt::Lost);
+    }
     doubts
+}
+
+/// The keys for which the log names a lost revision, and has no later write.
+fn lost_keys(draft: &Draft<'_>) -> Vec<KeyId> {
+    let mut named: BTreeMap<KeyId, i64> = BTreeMap::new();
+    for (_, effect) in effects(draft.evidence.log.between(0, draft.end.index)) {
+        if let Effect::Compare(it) = effect {
+            let revision = it.expected_revision().filter(|it| *it <= draft.end.revision);
+            named.extend(revision.filter(|it| draft.lost.contains(*it)).map(|rev| (it.key, rev)));
+        } else if let Some(key) = effect.written_key() {
+            named.remove(&key);
+        }
+    }
+    for row in draft.rows.values() {
+        let is_recent = |it: &i64| row.rev.main >= *it || row.origin == Origin::Inferred;
+        if named.get(&row.content.key).is_some_and(is_recent) {
+            named.remove(&row.content.key);
+        }
+    }
+    named.into_keys().filter(|it| !draft.doubts.contains_key(it)).collect()
 }
 
 /// Whether each row after the compaction continues the previous row of its key.

@@ -16,12 +16,15 @@ mod draft;
 mod effects;
 mod error;
 mod evidence;
+mod guesses;
 mod history;
 mod infer;
 mod judge;
 mod leases;
 mod log;
 mod pages;
+mod permissions;
+mod placement;
 mod ranges;
 mod replay;
 mod report;
@@ -39,14 +42,23 @@ pub use bolt::tolerant::RESCUE_ADVICE;
 use self::{database::Tree, draft::Draft, evidence::Evidence};
 pub use self::{
     error::RescueError,
-    report::{Access, Damage, DamageKind, Doubt, Later, Report, Uncertainty, Verdict},
+    report::{Access, Damage, DamageKind, Doubt, DoubtfulKey, Later, Report, Uncertainty, Verdict},
     workspace::Workspace,
 };
+
+/// What to do with the writes that survive behind a gap in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AfterGap {
+    /// Keep the last consistent state.
+    Ignore,
+    Merge,
+}
 
 /// Examines the sources, and writes a snapshot to `to` unless the verdict is `Failed`.
 pub fn rescue(
     sources: &[PathBuf],
     to: Option<&Path>,
+    after_gap: AfterGap,
     workspace: &Workspace<'_>,
 ) -> Result<Report, RescueError> {
     let evidence = Evidence::gather(sources, workspace)?;
@@ -72,7 +84,10 @@ pub fn rescue(
             best = other;
         }
     }
-    let (draft, mut report) = best;
+    let (mut draft, mut report) = best;
+    if after_gap == AfterGap::Merge && report.writes_after_gap > 0 {
+        report = merge(&mut draft)?;
+    }
     let cluster = cluster::read(&draft)?;
     judge::add_cluster(&mut report, &cluster, &draft);
     if let Some(to) = to.filter(|_| report.verdict != Verdict::Failed) {
@@ -90,8 +105,22 @@ fn attempt<'a>(
     infer::before_replay(&mut draft)?;
     replay::all(&mut draft)?;
     infer::after_replay(&mut draft)?;
-    leases::check(&mut draft);
-    let access = access::check(&draft)?;
-    let report = judge::report(&draft, access);
+    let report = assess(&mut draft)?;
     Ok((draft, report))
+}
+
+/// Continues a finished draft to the end of the log, by guessing.
+fn merge(draft: &mut Draft<'_>) -> Result<Report, RescueError> {
+    let gap = *draft.gap.insert(draft.end);
+    draft.end.index = draft.evidence.log.last();
+    draft.uncertain.insert(Uncertainty::Merged);
+    replay::set_small_buckets(draft)?;
+    infer::after_gap(draft, gap.revision)?;
+    assess(draft)
+}
+
+fn assess(draft: &mut Draft<'_>) -> Result<Report, RescueError> {
+    leases::check(draft);
+    let access = access::check(draft)?;
+    Ok(judge::report(draft, access))
 }

@@ -13,13 +13,17 @@ use wal::tolerant::{Found, Segment};
 use wire::{raftpb::Entry, walpb::Metadata};
 
 use crate::{
-    effects::{Effect, Effects},
+    effects::{Comparison, Effect, Effects, Operand},
     error::RescueError,
+    permissions::Permission,
     ranges::END,
     report::{Damage, DamageKind},
     rows::{Content, Pool},
     workspace::Workspace,
 };
+
+/// A higher number in a request stands for "any revision".
+const NAMED_REVISION_MAX: i64 = 1 << 53;
 
 #[derive(Debug)]
 pub(crate) struct Logged {
@@ -27,6 +31,10 @@ pub(crate) struct Logged {
     pub(crate) term: u64,
     pub(crate) effects: Box<[Effect]>,
     pub(crate) is_anonymous: bool,
+    /// The auth revision at which it was proposed. Zero if it is anonymous.
+    pub(crate) auth_revision: u64,
+    /// Set once all sources are read.
+    pub(crate) permission: Permission,
     pub(crate) bytes: u64,
     checksum: u32,
     segment: usize,
@@ -36,6 +44,24 @@ pub(crate) struct Logged {
 impl Logged {
     pub(crate) fn changes_access(&self) -> bool {
         matches!(*self.effects, [Effect::Account | Effect::Auth])
+    }
+
+    pub(crate) fn switches_auth(&self) -> bool {
+        matches!(*self.effects, [Effect::Auth])
+    }
+
+    /// Whether it asks for a change that can create a revision.
+    pub(crate) fn may_write(&self) -> bool {
+        self.effects.iter().any(|it| {
+            matches!(it, Effect::Put(..) | Effect::Delete(..) | Effect::Keeps(_))
+                || it.revoked_lease().is_some()
+        })
+    }
+
+    pub(crate) fn comparisons(&self) -> impl Iterator<Item = &Comparison> {
+        self.effects
+            .iter()
+            .filter_map(|it| if let Effect::Compare(it) = it { Some(it) } else { None })
     }
 
     pub(crate) fn changes_v2_store(&self) -> bool {
@@ -96,13 +122,15 @@ impl MemberLog {
                     self.resume(entry.term);
                 }
                 self.keep_until(entry.index - 1);
-                let Effects { list, is_anonymous, .. } = Effects::of(&entry, pool);
+                let Effects { list, is_anonymous, auth_revision, .. } = Effects::of(&entry, pool);
                 let payload = entry.data.unwrap_or_default();
                 self.entries.push(Logged {
                     index: entry.index,
                     term: entry.term,
                     effects: list.into(),
                     is_anonymous,
+                    auth_revision,
+                    permission: Permission::Unknown,
                     bytes: payload.len() as u64,
                     checksum: crc32c::crc32c(&payload),
                     segment,
@@ -224,6 +252,33 @@ impl Log {
             .any(|it| matches!(it.1, Effect::Put(..) | Effect::Delete(..) | Effect::Keeps(_)))
     }
 
+    /// The number of write requests after `index` that etcd is not known to have refused.
+    pub(crate) fn writes_after(&self, index: u64) -> u64 {
+        let later = self.between(index, u64::MAX).iter();
+        later.filter(|it| it.may_write() && it.permission != Permission::Refused).count() as u64
+    }
+
+    /// The highest revision that a comparison or a compaction names.
+    pub(crate) fn named_revision(&self) -> Option<i64> {
+        let named = effects(&self.entries).filter_map(|it| match *it.1 {
+            Effect::Compact(it)
+            | Effect::Compare(Comparison {
+                operand: Operand::Modified(it) | Operand::Created(it),
+                ..
+            }) => Some(it),
+            _ => None,
+        });
+        named.filter(|it| (1..NAMED_REVISION_MAX).contains(it)).max()
+    }
+
+    /// Whether the entry at `index` can have this term, judged by its neighbours if it is lost.
+    pub(crate) fn allows_term(&self, index: u64, term: u64) -> bool {
+        let (before, after) =
+            (self.between(0, index), self.between(index.saturating_sub(1), u64::MAX));
+        before.last().is_none_or(|it| it.term <= term)
+            && after.first().is_none_or(|it| it.term >= term)
+    }
+
     /// The last entry that no later leader can have replaced.
     pub(crate) fn committed(&self, voters: &[u64]) -> u64 {
         let term = self.entries.last().map_or(0, |it| it.term);
@@ -274,7 +329,8 @@ impl Log {
     }
 }
 
-/// Every effect of `entries`, in order.
+/// Every effect of `entries`, in order, except those of refused requests.
 pub(crate) fn effects(entries: &[Logged]) -> impl DoubleEndedIterator<Item = (&Logged, &Effect)> {
-    entries.iter().flat_map(|entry| entry.effects.iter().map(move |effect| (entry, effect)))
+    let entries = entries.iter().filter(|it| it.permission != Permission::Refused);
+    entries.flat_map(|entry| entry.effects.iter().map(move |effect| (entry, effect)))
 }

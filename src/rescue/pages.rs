@@ -81,15 +81,18 @@ impl Scan {
     /// Returns whether the node is a valid part of the `key` bucket.
     pub(crate) fn add(&mut self, page: u64, node: &Node, file: usize, pool: &Pool) -> bool {
         let (elements, start) = (node.elements(), self.rows.len());
-        let valid = elements.iter().flatten();
         let found = if node.is_leaf {
-            self.rows.extend(valid.filter_map(|it| Some(Row { file, ..row(node, it, pool)? })));
+            self.rows.extend(elements.iter().enumerate().filter_map(|(position, it)| {
+                let row = row(node, it.as_ref()?, pool)?;
+                let is_torn = ends_in_foreign_block(node, it.as_ref()?, elements.get(position + 1));
+                Some(Row { file, proof: if is_torn { Proof::Damaged } else { row.proof }, ..row })
+            }));
             let rows = &self.rows[start..];
             (rows.len() == elements.len() && rows.is_sorted_by(|a, b| a.rev < b.rev))
                 .then_some(Page::Leaf(start..self.rows.len()))
         } else {
             let child = |it: &Element| Some((Rev::decode(&node.bytes[it.key.clone()])?, it.child));
-            let children: Vec<_> = valid.filter_map(child).collect();
+            let children: Vec<_> = elements.iter().flatten().filter_map(child).collect();
             (children.len() == elements.len().max(1) && children.is_sorted_by(|a, b| a.0 < b.0))
                 .then_some(Page::Branch(children))
         };
@@ -216,6 +219,23 @@ impl Scan {
         pairs.retain(|(before, after)| *after != Rev { sub: before.sub + 1, ..*before });
         pairs
     }
+}
+
+/// Whether a value's last block belongs to another page: it lacks the next row's revision, or the
+/// zeroes that follow the last row.
+fn ends_in_foreign_block(node: &Node, element: &Element, next: Option<&Option<Element>>) -> bool {
+    let value = &element.value;
+    let end = value.end.next_multiple_of(BLOCK_BYTES);
+    value.start + BLOCK_BYTES < end
+        && match next {
+            Some(Some(next)) => {
+                next.key.start == value.end
+                    && next.key.end <= end
+                    && Rev::decode(&node.bytes[next.key.clone()]).is_none()
+            }
+            Some(None) => false,
+            None => node.bytes.get(value.end..end).is_some_and(|it| it.iter().any(|it| *it != 0)),
+        }
 }
 
 fn row(node: &Node, element: &Element, pool: &Pool) -> Option<Row> {

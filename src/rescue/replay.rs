@@ -52,6 +52,11 @@ pub(crate) fn all(draft: &mut Draft<'_>) -> Result<(), RescueError> {
         draft.uncertain.insert(Uncertainty::End);
         draft.end.index = draft.end.index.max(evidence.log.last());
     }
+    set_small_buckets(draft)
+}
+
+/// Derives the users, roles and leases at the draft's end, without replaying any write.
+pub(crate) fn set_small_buckets(draft: &mut Draft<'_>) -> Result<(), RescueError> {
     Replay::new(draft, draft.end)?.finish(draft)
 }
 
@@ -94,6 +99,12 @@ struct Replay {
     permissions_since: u64,
     /// Whether the state at the start is known completely.
     is_exact: bool,
+    /// Whether the simulation knows the users and roles from `permissions_since` on.
+    has_users: bool,
+    /// The last entry that was left out because `permissions` found it forbidden.
+    skipped: u64,
+    /// The last entry that ran, although it may have been refused.
+    unchecked: u64,
 }
 
 impl Replay {
@@ -105,11 +116,24 @@ impl Replay {
             && !stored.buckets.tables[Bucket::AuthUsers].is_empty();
         let permissions_since =
             if may_hide_change { stored.index } else { change.map_or(0, |it| it.index) };
+        let has_users = stored.has_whole(&AUTH);
         let is_exact = draft.lost.first_in(0, start.revision).is_none()
-            && stored.has_whole(&AUTH)
+            && has_users
             && draft.leases.has_whole(&leases::BUCKETS);
         let (at, confirmed, pending) = (start, start, Vec::new());
-        Ok(Self { simulation, auth, start, at, confirmed, pending, permissions_since, is_exact })
+        Ok(Self {
+            simulation,
+            auth,
+            start,
+            at,
+            confirmed,
+            pending,
+            permissions_since,
+            is_exact,
+            has_users,
+            skipped: 0,
+            unchecked: 0,
+        })
     }
 
     /// Runs to the next gap in the log. Returns false if a surviving row disagrees first.
@@ -161,6 +185,15 @@ impl Replay {
         {
             return Ok(Some(Table::new()));
         }
+        if logged.index <= self.permissions_since || !self.has_users {
+            if logged.permission.is_denied() {
+                self.skipped = logged.index;
+                return Ok(Some(Table::new()));
+            }
+            if !logged.permission.is_certain() {
+                self.unchecked = logged.index;
+            }
+        }
         let entry = draft.evidence.log.read(logged)?;
         let entry = if logged.index <= self.permissions_since { as_root(entry) } else { entry };
         match self.auth.apply(&mut self.simulation.machine, &entry) {
@@ -182,7 +215,7 @@ impl Replay {
     ) -> Result<bool, RescueError> {
         let (evidence, pool) = (draft.evidence, &draft.evidence.pool);
         if rows.is_empty() {
-            if self.pending.is_empty() {
+            if self.pending.is_empty() && self.skipped <= self.confirmed.index {
                 self.confirmed = if self.is_exact { next } else { self.confirmed };
             }
             return Ok(self.is_sure() || evidence.anchors.allow(next));
@@ -228,6 +261,10 @@ impl Replay {
     }
 
     fn confirm(&mut self, draft: &mut Draft<'_>, position: Position) {
+        let is_guessed = self.pending.iter().any(|it| it.origin == Origin::Inferred);
+        if is_guessed && self.unchecked > self.confirmed.index {
+            draft.uncertain.insert(Uncertainty::Refused);
+        }
         for row in self.pending.drain(..) {
             if row.origin == Origin::Inferred && row.is_tombstone {
                 draft.doubt(row.content.key, Doubt::Inferred);

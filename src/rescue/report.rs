@@ -19,7 +19,11 @@ pub struct Report {
     pub verdict: Verdict,
     pub damage: Vec<Damage>,
     pub revision: i64,
+    /// The highest revision that any source mentions, or `revision` if that is higher.
+    pub highest_revision: i64,
     pub keys: u64,
+    /// The number of values that no checksum and no second copy covers.
+    pub unchecked_values: u64,
     pub leases: usize,
     pub users: usize,
     pub v2_keys: bool,
@@ -28,17 +32,37 @@ pub struct Report {
     pub access: Access,
     /// Inclusive ranges of revisions whose changes may be missing.
     pub lost_revisions: Vec<(i64, i64)>,
-    /// Sorted by reason, then by key.
+    /// Sorted by the most serious reason, then by key.
     #[serde(skip)]
-    pub doubtful: Vec<(Doubt, Vec<u8>)>,
+    pub doubtful: Vec<DoubtfulKey>,
     pub uncertain: BTreeSet<Uncertainty>,
     /// The number of replayed entries that are not known to be committed.
     pub uncommitted_entries: u64,
     pub later_writes: Later,
+    /// The number of write requests that survive behind a gap in the log. They are part of the
+    /// snapshot only with [`Uncertainty::Merged`].
+    pub writes_after_gap: u64,
+    /// The files that the result builds on, and that have no term to tie them to the log.
+    pub files_without_term: Vec<String>,
     /// The cluster version, such as `3.5.0`.
     pub etcd_version: Option<String>,
     /// The name and peer URLs of each voter.
     pub voters: Vec<(String, Vec<String>)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DoubtfulKey {
+    pub key: Vec<u8>,
+    /// Never empty.
+    pub reasons: BTreeSet<Doubt>,
+}
+
+impl DoubtfulKey {
+    /// The most serious reason.
+    #[must_use]
+    pub fn reason(&self) -> Doubt {
+        *self.reasons.first().expect("a doubtful key has a reason")
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -54,7 +78,7 @@ pub enum DamageKind {
     DatabaseMissing,
     /// No page of a database was found in the file.
     DatabaseUnreadable,
-    /// etcd has created the database, and has exited before it joined a cluster.
+    /// etcd has created the database, and has stored nothing in it.
     DatabaseUnused,
     /// A snapshot or a store of `etcd-node` does not match its checksum.
     Checksum,
@@ -66,6 +90,12 @@ pub enum DamageKind {
     Pages {
         count: u64,
     },
+    /// Values in the snapshot come from this file, and are [`Doubt::Damaged`].
+    Values {
+        count: u64,
+    },
+    /// The database has applied an entry of another term than the log has at that index.
+    Diverged,
     /// The file contradicts itself, the log or another source.
     Inconsistent,
     /// The database lacks entries that the log records as applied.
@@ -91,12 +121,16 @@ impl DamageKind {
     }
 }
 
-/// Why a key is doubtful. A key is listed with the first reason that applies.
+/// Why a key is doubtful. The most serious reason comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Doubt {
-    /// The value has a zeroed block, or differs from the log or another copy.
+    /// The log names a revision of the key that is lost.
+    Lost,
+    /// The value has a zeroed or foreign block, or differs from the log or another copy.
     Damaged,
+    /// The last request for the key is one that the users and roles of another moment forbid.
+    Disputed,
     /// The log has a write whose outcome is unknown.
     Inferred,
     /// No current tree vouches for the row.
@@ -107,6 +141,14 @@ pub enum Doubt {
     MaybeTorn,
     /// A lost revision may have changed or deleted the key.
     MaybeOutdated,
+}
+
+impl Doubt {
+    /// Whether some evidence speaks against the key, as opposed to none speaking for it.
+    #[must_use]
+    pub const fn is_probable(self) -> bool {
+        matches!(self, Self::Lost | Self::Damaged | Self::Disputed | Self::LeaseLost)
+    }
 }
 
 /// A doubt that concerns no particular key.
@@ -125,6 +167,12 @@ pub enum Uncertainty {
     Uncommitted,
     Leases,
     V2Keys,
+    /// The writes behind a gap in the log were applied, so keys are from different moments.
+    Merged,
+    /// Some inferred writes could not be checked against users and roles.
+    Refused,
+    /// No source shows the revision that the cluster had reached.
+    Revision,
 }
 
 /// What is known about users, roles and authentication.

@@ -23,6 +23,8 @@ use crate::{
 pub(crate) struct Source {
     /// The member's own database comes first.
     pub(crate) databases: Vec<PathBuf>,
+    /// The copies that an interrupted defragmentation has left, finished or not.
+    pub(crate) leftovers: Vec<PathBuf>,
     pub(crate) wal: Option<PathBuf>,
     /// The directory of the `.snap` files, if the source is a member.
     pub(crate) snap: Option<PathBuf>,
@@ -70,11 +72,12 @@ pub(crate) fn locate(disk: &dyn Disk, path: &Path) -> Result<Source, RescueError
     let is_ours = layout.guard(disk).ok().flatten() == Some(true)
         || (has_store && bolt::Reader::open(disk, &layout.guard).is_err());
     let mut databases = vec![if is_ours { layout.store } else { layout.guard }];
-    let received = disk.list(&layout.snap).unwrap_or_default().into_iter();
-    databases.extend(
-        received.rev().find(|it| datadir::received_index(&it.name).is_some()).map(|it| it.path),
-    );
-    Ok(Source { databases, wal: Some(layout.wal), snap: Some(layout.snap), _locks })
+    let files = disk.list(&layout.snap).unwrap_or_default();
+    let received = files.iter().rfind(|it| datadir::received_index(&it.name).is_some());
+    databases.extend(received.map(|it| it.path.clone()));
+    let leftovers =
+        files.into_iter().filter(|it| it.name.starts_with("db.tmp")).map(|it| it.path).collect();
+    Ok(Source { databases, leftovers, wal: Some(layout.wal), snap: Some(layout.snap), _locks })
 }
 
 pub(crate) struct Opened {

@@ -2,8 +2,10 @@
 
 mod cases;
 mod fuzz;
+mod inference;
 mod pager;
 mod property;
+mod tenants;
 mod workload;
 
 use std::{
@@ -12,6 +14,7 @@ use std::{
     sync::Arc,
 };
 
+use aws_lc_rs::digest;
 use backend::Bucket;
 use disk::{Disk, sim::SimDisk};
 use prost::Message;
@@ -19,9 +22,10 @@ use wire::mvccpb::KeyValue;
 
 use self::workload::{SEGMENT, State};
 use crate::{
-    Report, RescueError, Verdict, Workspace,
+    AfterGap, Report, RescueError, Verdict, Workspace,
     buckets::{AUTH, Tables},
     rescue,
+    rows::Rev,
 };
 
 /// A data directory, or a single file if there is no log.
@@ -31,7 +35,16 @@ struct Files {
     log: Option<Vec<u8>>,
 }
 
+/// A snapshot file.
+fn checksummed(file: &[u8]) -> Files {
+    Files { database: [file, digest::digest(&digest::SHA256, file).as_ref()].concat(), log: None }
+}
+
 fn run(members: &[Files]) -> Result<(Report, State), RescueError> {
+    run_with(members, AfterGap::Ignore)
+}
+
+fn run_with(members: &[Files], after_gap: AfterGap) -> Result<(Report, State), RescueError> {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let write = |path: PathBuf, bytes: &[u8]| {
         disk.create_dir_all(path.parent().unwrap()).unwrap();
@@ -50,12 +63,14 @@ fn run(members: &[Files]) -> Result<(Report, State), RescueError> {
     let workspace =
         Workspace { disk: Arc::clone(&disk), scratch: Path::new("/"), progress: &|_, _, _| {} };
     let to = Path::new("/rescued.db");
-    let report = rescue(&sources, Some(to), &workspace)?;
+    let report = rescue(&sources, Some(to), after_gap, &workspace)?;
     assert_eq!(disk.exists(to)?, report.verdict != Verdict::Failed);
     if report.verdict == Verdict::Failed {
         return Ok((report, State::default()));
     }
     let tables = read_strictly(&*disk, to)?;
+    let last = tables[Bucket::Key].keys().next_back().and_then(|it| Rev::decode(it));
+    assert_eq!(last.map_or(1, |it| it.main), report.revision);
     let puts = tables[Bucket::Key].values().map(|it| KeyValue::decode(&it[..]).unwrap());
     let state = State {
         keys: puts.filter(|it| it.version > 0).map(|it| (it.key.clone(), it)).collect(),

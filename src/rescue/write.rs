@@ -12,6 +12,7 @@ use crate::{
     draft::Draft,
     error::RescueError,
     ranges::END,
+    rows::Rev,
 };
 
 pub(crate) fn snapshot(draft: &Draft<'_>, cluster: &Cluster, to: &Path) -> Result<(), RescueError> {
@@ -30,6 +31,10 @@ pub(crate) fn snapshot(draft: &Draft<'_>, cluster: &Cluster, to: &Path) -> Resul
             writer.put(&row.rev.encode(row.is_tombstone), &draft.evidence.pool.read(row)?)?;
             done += u64::from(row.bytes);
             (workspace.progress)("writing the snapshot", done, total);
+        }
+        if bucket == Bucket::Key && rows.last().map_or(1, |it| it.rev.main) < draft.end.revision {
+            // A restore raises the revision with such an empty row too.
+            writer.put(&Rev::first(draft.end.revision).encode(false), b"")?;
         }
     }
     if !cluster.v2.is_empty() {

@@ -36,6 +36,7 @@ use wire::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
 pub use self::{
     compact::CompactStep,
+    compare::satisfies,
     events::{EventPage, EventsError},
     hash::HashKv,
     load::{LoadedKeys, check_key_row},

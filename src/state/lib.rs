@@ -30,7 +30,7 @@ pub use error::{ApiError, StateError};
 pub use gojson::to_string as to_go_json;
 pub use kv::{
     CompactStep, Counts, EventPage, EventsError, HashKv, KeepRecord, Kv, LoadedKeys, RangePage,
-    RecordSize, check_key_row,
+    RecordSize, check_key_row, satisfies,
 };
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
 pub use machine::{Applied, Interest, Machine, MachineOptions, Response, StockMembers};

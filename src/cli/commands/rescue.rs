@@ -23,6 +23,9 @@ pub(crate) struct Rescue {
     /// Write the snapshot even if users, roles or the state of authentication are lost or outdated
     #[arg(long)]
     allow_weaker_auth: bool,
+    /// Also apply the writes that survive behind a gap in the log. Keys are then from different moments
+    #[arg(long)]
+    merge_later: bool,
     /// Output format
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
@@ -33,8 +36,8 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let Rescue { sources, to, allow_weaker_auth, output } = arguments;
-    let request = RescueRequest { sources, to, allow_weaker_auth };
+    let Rescue { sources, to, allow_weaker_auth, merge_later, output } = arguments;
+    let request = RescueRequest { sources, to, allow_weaker_auth, merge_later };
     let work = rescue::run(&request, environment);
     let rescued = if output == Output::Json {
         let rescued = work.await?;

@@ -1,16 +1,19 @@
 //! The report of a rescue for people, and its list of doubtful keys. Pure.
 
+use std::{collections::BTreeSet, path::Path};
+
 use base::{
     layout::{printable, wrap},
     shell::word,
     shown_bytes,
 };
-use rescue::{Access, DamageKind, Doubt, Later, Report, Uncertainty, Verdict};
+use rescue::{Access, DamageKind, Doubt, DoubtfulKey, Later, Report, Uncertainty, Verdict};
 
 use super::{ASSUMED_VERSION, RescueRequest, Rescued};
 
 const WIDTH: usize = 100;
 const RANGES_SHOWN: usize = 5;
+const KEYS_SHOWN: usize = 10;
 
 /// The lines of the report.
 #[must_use]
@@ -30,14 +33,21 @@ pub fn report(rescued: &Rescued, request: &RescueRequest) -> Vec<String> {
     section("Damage", damage.chain(report.damage.is_empty().then(|| none.to_owned())).collect());
     if report.verdict != Verdict::Failed {
         section("Can be saved", saved(report));
+        section("Check these keys first", probably_wrong(report));
         let is_lossless =
             report.verdict == Verdict::Complete && report.later_writes == Later::NoSign;
-        let nothing = || vec!["Nothing. The log shows no later writes.".to_owned()];
-        section("Lost or doubtful", if is_lossless { nothing() } else { losses(rescued) });
+        let nothing = || vec!["No loss was found. The log shows no later writes.".to_owned()];
+        section("Lost or doubtful", if is_lossless { nothing() } else { losses(report) });
+        section("Not checked", unchecked(report));
     }
     lines.extend(wrap(&verdict(report), "", WIDTH));
     if report.verdict != Verdict::Failed {
         lines.extend(next_steps(rescued, request).iter().map(|it| printable(it)));
+    }
+    if report.writes_after_gap > 0 && !request.merge_later {
+        lines.push(String::new());
+        lines.push("# To see what the writes behind the gap add, run:".to_owned());
+        lines.push(printable(&format!("#   {} --merge-later", command(request))));
     }
     lines
 }
@@ -45,6 +55,9 @@ pub fn report(rescued: &Rescued, request: &RescueRequest) -> Vec<String> {
 fn warnings(report: &Report) -> Vec<String> {
     let access = match report.access {
         _ if report.verdict == Verdict::Failed => None,
+        Access::Lost if report.auth_enabled => Some(
+            "Users and roles are unreadable, and were rebuilt from what is left. Some may be missing, and revoked access may work again. Check them before clients connect.",
+        ),
         Access::Lost => Some(
             "Users, roles or the state of authentication are unreadable. Authentication is OFF in the rescued data. Keep clients away until you have checked the users and enabled it.",
         ),
@@ -68,7 +81,7 @@ fn damage(kind: DamageKind) -> String {
             "nothing in it can be read as an etcd database".to_owned()
         }
         DamageKind::DatabaseUnused => {
-            "it is new, and has never held keys. If the member had data, check that its disk is mounted. Otherwise, replace the member".to_owned()
+            "it is new, and has never held keys. etcd creates such a file if it finds none. If the member had data, check that its disk is mounted. Otherwise, replace the member".to_owned()
         }
         DamageKind::Checksum => "it does not match its checksum".to_owned(),
         DamageKind::Header => "its header is damaged".to_owned(),
@@ -76,6 +89,10 @@ fn damage(kind: DamageKind) -> String {
         DamageKind::Pages { count: 1 } => "1 page is missing or has the wrong content".to_owned(),
         DamageKind::Pages { count } => {
             format!("{count} pages are missing or have the wrong content")
+        }
+        DamageKind::Values { count } => format!("it has {}", counted(count, "damaged value")),
+        DamageKind::Diverged => {
+            "its last entry is not the one in the log, as happens when etcd is started on a copy. It may have changes that the cluster never made".to_owned()
         }
         DamageKind::Inconsistent => {
             "parts of it contradict each other or the log, as happens when a disk loses writes"
@@ -125,8 +142,52 @@ fn range((first, last): (i64, i64)) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
-fn losses(rescued: &Rescued) -> Vec<String> {
-    let (report, mut items) = (&rescued.report, Vec::new());
+fn is_probably_wrong(key: &DoubtfulKey) -> bool {
+    key.reasons.iter().any(|it| it.is_probable())
+}
+
+/// Names the first keys that some evidence speaks against, and explains their reasons.
+fn probably_wrong(report: &Report) -> Vec<String> {
+    let keys: Vec<_> = report.doubtful.iter().filter(|it| is_probably_wrong(it)).collect();
+    let line = |it: &&DoubtfulKey| {
+        let reasons: Vec<_> = it.reasons.iter().map(host::serde_name).collect();
+        format!("{} ({})", it.key.escape_ascii(), reasons.join(", "))
+    };
+    let mut items: Vec<_> = keys.iter().take(KEYS_SHOWN).map(line).collect();
+    let more = (keys.len() - items.len()) as u64;
+    items.extend(
+        (more > 0).then(|| format!("{}, in the list that --to writes.", counted(more, "more key"))),
+    );
+    let reasons = BTreeSet::from_iter(keys.iter().flat_map(|it| &it.reasons));
+    let meanings = reasons.into_iter().filter_map(|it| Some((host::serde_name(it), meaning(*it)?)));
+    items.extend(meanings.map(|(name, meaning)| format!("\"{name}\" means that {meaning}.")));
+    items
+}
+
+/// What no source could confirm, although nothing speaks against it.
+fn unchecked(report: &Report) -> Vec<String> {
+    let rest = report.doubtful.iter().filter(|it| !is_probably_wrong(it));
+    let count = rest.filter(|it| it.reason() != Doubt::Inferred).count() as u64;
+    let mut items = Vec::from_iter((count > 0).then(|| {
+        format!(
+            "{} could not be confirmed, and may be outdated, deleted or torn.",
+            counted(count, "other key")
+        )
+    }));
+    items.extend((report.verdict == Verdict::Complete && report.unchecked_values > 0).then(|| {
+        format!(
+            "etcd stores no checksums for values, and no other source covers {}. Changed bytes inside those would go unnoticed.",
+            counted(report.unchecked_values, "value")
+        )
+    }));
+    items.extend(report.files_without_term.iter().map(|it| {
+        format!("{it} has no raft term, as is normal before etcd 3.5. If it comes from a copy on which etcd was started, changes to users and leases on that copy would go unnoticed.")
+    }));
+    items
+}
+
+fn losses(report: &Report) -> Vec<String> {
+    let mut items = Vec::new();
     let lost = &report.lost_revisions;
     if !lost.is_empty() {
         let shown: Vec<_> = lost.iter().take(RANGES_SHOWN).copied().map(range).collect();
@@ -138,8 +199,13 @@ fn losses(rescued: &Rescued) -> Vec<String> {
             shown.join(", ")
         ));
     }
-    items.extend(rescued.doubtful_keys.iter().map(|(doubt, count)| {
-        format!("{} ({}): {}.", counted(*count, "key"), host::serde_name(doubt), meaning(*doubt))
+    let inferred =
+        report.doubtful.iter().filter(|it| it.reasons.contains(&Doubt::Inferred)).count();
+    items.extend((inferred > 0).then(|| {
+        format!(
+            "{} (inferred): the log has a write or deletion, and its outcome had to be guessed.",
+            counted(inferred as u64, "key")
+        )
     }));
     let uncertain = report.uncertain.iter().map(|it| uncertainty(*it));
     let users = (report.access == Access::Unused).then_some(
@@ -158,26 +224,35 @@ fn losses(rescued: &Rescued) -> Vec<String> {
         }
     };
     items.extend(uncertain.chain(users).chain([later]).map(str::to_owned));
+    let is_merged = report.uncertain.contains(&Uncertainty::Merged);
+    items.extend((report.writes_after_gap > 0 && !is_merged).then(|| {
+        format!(
+            "Behind the gap, the log still has {}, which --merge-later applies.",
+            counted(report.writes_after_gap, "write request")
+        )
+    }));
     items
 }
 
-const fn meaning(doubt: Doubt) -> &'static str {
-    match doubt {
-        Doubt::Damaged => {
-            "the value has a block of zeroes, or differs from the log or another copy"
+/// Explains the reasons for which a key is probably wrong.
+const fn meaning(doubt: Doubt) -> Option<&'static str> {
+    Some(match doubt {
+        Doubt::Lost => {
+            "the log names a version of the key that is lost, so the key is missing or outdated"
         }
-        Doubt::Inferred => "the log has a write or deletion, and its outcome had to be guessed",
-        Doubt::MaybeDeleted => {
-            "the key may have been deleted or changed since, and a large value may be torn"
+        Doubt::Damaged => {
+            "the value has a block of zeroes or of other data, or differs from the log or another copy"
+        }
+        Doubt::Disputed => {
+            "etcd probably refused the last request for the key. It was applied only if no other value is known"
         }
         Doubt::LeaseLost => {
-            "the lease is lost, so the key expires an hour after the restore unless it is renewed"
+            "the key expires an hour after the restore, unless its new lease is renewed"
         }
-        Doubt::MaybeTorn => {
-            "the value spans several disk blocks and could not be checked. It is probably right"
+        Doubt::Inferred | Doubt::MaybeDeleted | Doubt::MaybeTorn | Doubt::MaybeOutdated => {
+            return None;
         }
-        Doubt::MaybeOutdated => "a lost revision may have changed or deleted the key",
-    }
+    })
 }
 
 const fn uncertainty(it: Uncertainty) -> &'static str {
@@ -199,6 +274,15 @@ const fn uncertainty(it: Uncertainty) -> &'static str {
         }
         Uncertainty::Leases => "Leases may be missing, or may have returned.",
         Uncertainty::V2Keys => "The keys of API v2 may lack changes.",
+        Uncertainty::Merged => {
+            "The writes behind a gap in the log were merged. Keys are from different moments, and the cluster never had this state."
+        }
+        Uncertainty::Refused => {
+            "The users and roles of the time are unknown, so writes that etcd refused may be among the inferred ones."
+        }
+        Uncertainty::Revision => {
+            "No source shows the cluster's last revision. If it was restored more than once, raise --bump-revision above any revision that clients have seen."
+        }
     }
 }
 
@@ -207,19 +291,29 @@ fn verdict(report: &Report) -> String {
         Verdict::Complete if report.later_writes != Later::NoSign => format!("Verdict: complete up to revision {}, but later writes may be lost.", report.revision),
         Verdict::Complete => format!("Verdict: complete. This is the cluster's state at revision {}.", report.revision),
         Verdict::Partial => "Verdict: partial. Another member's data directory or an older snapshot, added as a source, may improve the result.".to_owned(),
+        Verdict::Failed if report.writes_after_gap > 0 && !report.uncertain.contains(&Uncertainty::Merged) => format!("Verdict: failed. No key was found before a gap in the log, and no file was written. Behind the gap, the log still has {}.", counted(report.writes_after_gap, "write request")),
         Verdict::Failed => "Verdict: failed. No key was found, and no file was written. Add another member's data directory or an older snapshot as a source.".to_owned(),
     }
 }
 
+fn shown(path: &Path) -> String {
+    word(&path.display().to_string())
+}
+
+/// The command for the same sources, without options.
+fn command(request: &RescueRequest) -> String {
+    let sources: Vec<_> = request.sources.iter().map(|it| shown(it)).collect();
+    format!("etcd-manager rescue {}", sources.join(" "))
+}
+
 fn next_steps(rescued: &Rescued, request: &RescueRequest) -> Vec<String> {
     let Some(file) = &rescued.file else {
-        let shown = |path: &std::path::PathBuf| word(&path.display().to_string());
-        let sources: Vec<_> = request.sources.iter().map(shown).collect();
-        let to = request.to.as_ref().map_or_else(|| "~/rescued.db".to_owned(), shown);
+        let to = request.to.as_deref().map_or_else(|| "~/rescued.db".to_owned(), shown);
+        let merge = if request.merge_later { " --merge-later" } else { "" };
         let flag = if rescued.report.access.may_be_weaker() { " --allow-weaker-auth" } else { "" };
         return vec![
             "No file was written. To write the snapshot, run:".to_owned(),
-            format!("  etcd-manager rescue {} --to {to}{flag}", sources.join(" ")),
+            format!("  {} --to {to}{merge}{flag}", command(request)),
         ];
     };
     let mut lines =
@@ -242,14 +336,15 @@ fn next_steps(rescued: &Rescued, request: &RescueRequest) -> Vec<String> {
     lines
 }
 
-/// One line for each lost range, general doubt and doubtful key: a reason, a tab and the subject.
+/// One line for each lost range, general doubt and reason of a key: the reason, a tab and the subject.
 pub(super) fn list(report: &Report) -> String {
     let lost = report.lost_revisions.iter().map(|it| format!("lost-revisions\t{}\n", range(*it)));
     let general =
         report.uncertain.iter().map(|it| format!("uncertain\t{}\n", host::serde_name(it)));
-    let keys = report
-        .doubtful
-        .iter()
-        .map(|(doubt, key)| format!("{}\t{}\n", host::serde_name(doubt), key.escape_ascii()));
+    let keys = report.doubtful.iter().flat_map(|it| {
+        it.reasons
+            .iter()
+            .map(|doubt| format!("{}\t{}\n", host::serde_name(doubt), it.key.escape_ascii()))
+    });
     lost.chain(general).chain(keys).collect()
 }

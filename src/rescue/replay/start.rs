@@ -12,7 +12,7 @@ use crate::{
     anchors::Position,
     buckets::{AUTH, AUTH_ENABLED, TERM},
     draft::{Draft, free_rev},
-    effects::{Effect, Guard},
+    effects::Effect,
     error::RescueError,
     leases,
     log::effects,
@@ -89,13 +89,11 @@ fn with_lost_keys<'a>(
     let live: HashMap<KeyId, &Row> = live.iter().map(|it| (it.content.key, *it)).collect();
     let (mut revisions, mut written) = (BTreeMap::new(), HashSet::new());
     for (_, effect) in effects(draft.evidence.log.run_after(start.index)) {
-        let (key, guard) = match effect {
-            Effect::Put(put, guard) => (put.key, guard),
-            Effect::Delete(key, _, guard) => (*key, guard),
-            _ => continue,
-        };
-        written.extend(matches!(effect, Effect::Put(..)).then_some(key));
-        if let Guard::Revision(expected) = *guard
+        if let Effect::Put(put, _) = effect {
+            written.insert(put.key);
+        }
+        if let Effect::Compare(comparison) = effect
+            && let (key, Some(expected)) = (comparison.key, comparison.expected_revision())
             && expected <= start.revision
             && draft.lost.contains(expected)
             && live

@@ -1,9 +1,7 @@
 //! Particular kinds of damage and combinations of sources.
 
-use aws_lc_rs::digest;
-
-use super::{Files, pager::PAGE, run, workload::History};
-use crate::{Access, Doubt, Later, RescueError, Uncertainty, Verdict};
+use super::{Files, checksummed, pager::PAGE, run, workload::History};
+use crate::{Access, DamageKind, Doubt, Later, RescueError, Uncertainty, Verdict};
 
 const PURGED: usize = 120;
 
@@ -31,8 +29,7 @@ fn other_members_or_an_older_snapshot_fill_a_hole_that_the_log_does_not_reach() 
     assert!(report.lost_revisions.iter().any(|it| (it.0..=it.1).contains(&old[0].mod_revision)));
 
     let file = &history.databases[1].iter().find(|it| it.0 > PURGED).unwrap().1;
-    let database = [file, digest::digest(&digest::SHA256, file).as_ref()].concat();
-    for sources in [&members[..], &[members[0].clone(), Files { database, log: None }]] {
+    for sources in [&members[..], &[members[0].clone(), checksummed(file)]] {
         let (report, state) = run(sources).unwrap();
         assert!(report.verdict == Verdict::Complete && state == *truth, "{report:?}");
         assert_eq!((report.later_writes, report.access), (Later::NoSign, Access::Intact));
@@ -44,7 +41,7 @@ fn a_copy_of_a_damaged_member_confirms_none_of_its_values() {
     let history = History::new(1, 200);
     let damaged = erase(member(&history, 0), b"/key/01");
     let (alone, _) = run(std::slice::from_ref(&damaged)).unwrap();
-    assert!(alone.doubtful.iter().any(|it| it.0 == Doubt::MaybeTorn));
+    assert!(alone.doubtful.iter().any(|it| it.reasons.contains(&Doubt::MaybeTorn)));
     assert_eq!(run(&[damaged.clone(), damaged]).unwrap().0.doubtful, alone.doubtful);
 }
 
@@ -62,8 +59,7 @@ fn a_snapshot_that_shares_no_write_with_the_log_is_never_complete() {
     let (own, other) = (History::new(1, 130), History::new(2, 200));
     let snapshot = |index: usize| {
         let file = &other.databases[0].iter().find(|it| it.0 > index).unwrap().1;
-        let database = [file, digest::digest(&digest::SHA256, file).as_ref()].concat();
-        Files { database, log: None }
+        checksummed(file)
     };
     let log = Files { database: Vec::new(), log: Some(own.log(0, PURGED)) };
     let ahead = run(&[log.clone(), snapshot(150)]);
@@ -92,6 +88,41 @@ fn a_subtree_in_the_place_of_an_outdated_root_is_not_complete() {
     database.copy_within(child + 8..child + PAGE, target + 8);
     let (report, state) = run(&[Files { database, ..member(&history, 0) }]).unwrap();
     assert!(report.verdict == Verdict::Partial || state == history.states[199].1, "{report:?}");
+}
+
+#[test]
+fn a_copy_that_was_started_hides_no_entry_of_the_log() {
+    let history = History::of_tenants(1, 200);
+    let log = Files { database: Vec::new(), log: Some(history.log(0, 20)) };
+    let truth = &history.states[199].1;
+    let adds_user = |it: &usize| history.states[*it].1.access != history.states[it - 1].1.access;
+    let copy = History::of_tenants(1, (40..190).find(adds_user).unwrap());
+
+    let (report, state) = run(&[log.clone(), checksummed(&copy.started_copy(Some(3)))]).unwrap();
+    assert!(report.damage.iter().any(|it| it.kind == DamageKind::Diverged), "{report:?}");
+    assert!(report.verdict == Verdict::Partial && state == *truth, "{report:?}");
+
+    let (report, state) = run(&[log, checksummed(&copy.started_copy(None))]).unwrap();
+    assert!(report.files_without_term == ["/source-1"] && state == *truth, "{report:?}");
+}
+
+#[test]
+fn a_value_with_a_foreign_block_is_listed_first_and_named_as_damage() {
+    let history = History::new(1, 200);
+    let (index, file) = history.databases[0].last().unwrap();
+    let large = history.states[index - 1].1.keys.values().find(|it| it.value.len() > PAGE).unwrap();
+    let (report, _) = run(&[Files { database: file.clone(), log: None }]).unwrap();
+    assert_eq!((report.verdict, report.unchecked_values), (Verdict::Complete, report.keys));
+    for filler in [0, b'x'] {
+        let (mut database, tail) = (file.clone(), &large.value[large.value.len() - 8..]);
+        for at in (0..file.len()).filter(|it| file[*it..].starts_with(tail)) {
+            database[at / PAGE * PAGE..][..PAGE].fill(filler);
+        }
+        let (report, _) = run(&[Files { database, log: None }]).unwrap();
+        let first = &report.doubtful[0];
+        assert_eq!((&first.key[..], first.reason()), (&large.key[..], Doubt::Damaged));
+        assert!(report.damage.iter().any(|it| it.kind == DamageKind::Values { count: 1 }));
+    }
 }
 
 fn number(bytes: &[u8], at: usize) -> usize {

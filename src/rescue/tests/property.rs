@@ -1,33 +1,58 @@
 //! Whatever the damage, a report never claims more than is true.
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use wire::mvccpb::KeyValue;
 
 use super::{
     Files,
     pager::PAGE,
-    run,
+    run_with,
+    tenants::FORBIDDEN,
     workload::{History, State},
 };
-use crate::{Access, Uncertainty, Verdict};
+use crate::{Access, AfterGap, Doubt, Report, Uncertainty, Verdict};
 
 const ENTRIES: usize = 300;
 const TRIALS: u64 = 40;
 
 #[test]
 fn a_complete_rescue_is_the_true_state_at_its_revision() {
-    check(0..4);
+    check(0..4, plain);
+}
+
+#[test]
+fn refused_requests_and_an_earlier_restore_mislead_no_rescue() {
+    check(0..4, of_tenants);
 }
 
 #[test]
 fn soak_a_complete_rescue_is_the_true_state_in_many_histories() {
-    check(4..150);
+    check(4..150, plain);
 }
 
-fn check(seeds: std::ops::Range<u64>) {
+#[test]
+fn soak_refused_requests_mislead_no_rescue_in_many_histories() {
+    check(4..100, of_tenants);
+}
+
+/// A history, and the number of entries that are purged from its logs.
+fn plain(seed: u64) -> (History, usize) {
+    (History::new(seed, ENTRIES), [0, 100, 150, 200][usize::try_from(seed % 4).unwrap()])
+}
+
+fn of_tenants(seed: u64) -> (History, usize) {
+    match seed % 4 {
+        0 => (History::of_tenants(seed, ENTRIES), 0),
+        1 => (History::of_tenants(seed, ENTRIES), 150),
+        2 => (History::of_tenants(seed, 100).restored(!seed, ENTRIES), 1),
+        _ => (History::of_tenants(seed, 100).restored(!seed, ENTRIES), 200),
+    }
+}
+
+fn check(seeds: std::ops::Range<u64>, make: fn(u64) -> (History, usize)) {
     let (mut complete, mut partial, mut faults) = (0, 0, Vec::new());
     for seed in seeds {
-        let history = History::new(seed, ENTRIES);
-        let purged = [0, 100, 150, 200][usize::try_from(seed % 4).unwrap()];
+        let (history, purged) = make(seed);
         let logs = [0, 1, 2].map(|member| history.log(member, purged));
         for trial in 0..TRIALS {
             let random = &mut SmallRng::seed_from_u64(seed * TRIALS + trial);
@@ -36,49 +61,54 @@ fn check(seeds: std::ops::Range<u64>) {
             let damaged = |it: usize| damage(&history.databases[it], &logs[it], random, &mut steps);
             let members: Vec<_> = (0..count).map(damaged).collect();
             let case = format!("seed {seed}, trial {trial}, {steps:?}");
-            let (report, state) = run(&members).unwrap_or_else(|it| panic!("{case}: {it}"));
-            let mut truths =
-                history.states.iter().filter(|it| it.0 == report.revision).map(|it| &it.1);
-            let is_listed = |key: &[u8]| report.doubtful.iter().any(|it| it.1 == key);
-            let is_true = match report.verdict {
-                Verdict::Complete => {
-                    complete += 1;
-                    truths.any(|it| *it == state)
-                }
-                Verdict::Partial => {
-                    partial += 1;
-                    let is_written = |key, value| {
-                        history
-                            .states
-                            .iter()
-                            .any(|it| it.1.keys.get(key).is_some_and(|it| it.value == value))
-                    };
-                    let mut firm = state.keys.values().filter(|it| !is_listed(&it.key));
-                    // Only a general doubt excuses an unlisted key that was deleted or changed.
-                    let is_current = |truth: &State| {
-                        firm.clone().all(|it| {
-                            truth.keys.get(&it.key).is_some_and(|kept| kept.value == it.value)
-                        })
-                    };
-                    let is_general = [Uncertainty::OldPages, Uncertainty::Replay, Uncertainty::End]
-                        .iter()
-                        .any(|it| report.uncertain.contains(it));
-                    (is_general || truths.any(is_current))
-                        && firm.all(|it| is_written(&it.key, &it.value))
-                        && (report.access != Access::Intact
-                            || history.states.iter().any(|it| {
-                                it.0 >= report.revision.min(history.states[ENTRIES - 1].0)
-                                    && it.1.access == state.access
-                            }))
-                }
-                Verdict::Failed => true,
-            };
-            faults.extend((!is_true).then_some(case));
+            let after_gap = if random.random() { AfterGap::Merge } else { AfterGap::Ignore };
+            let (report, state) =
+                run_with(&members, after_gap).unwrap_or_else(|it| panic!("{case}: {it}"));
+            complete += usize::from(report.verdict == Verdict::Complete);
+            partial += usize::from(report.verdict == Verdict::Partial);
+            faults.extend(fault(&history, &report, &state).map(|it| format!("{case}: {it}")));
         }
     }
     println!("{complete} complete, {partial} partial");
-    assert!(faults.is_empty(), "{faults:?}");
+    assert!(faults.is_empty(), "{faults:#?}");
     assert!(complete > partial / 4 && partial > complete / 4);
+}
+
+/// The first false claim of a report.
+fn fault(history: &History, report: &Report, state: &State) -> Option<&'static str> {
+    let mut truths = history.states.iter().filter(|it| it.0 == report.revision).map(|it| &it.1);
+    if report.verdict != Verdict::Partial {
+        let is_true = report.verdict == Verdict::Failed || truths.any(|it| it == state);
+        return (!is_true).then_some("a complete state is wrong");
+    }
+    let listed = |key: &[u8]| report.doubtful.iter().find(|it| it.key == key);
+    let firm = || state.keys.values().filter(|it| listed(&it.key).is_none());
+    let has = |truth: &State, it: &KeyValue| {
+        truth.keys.get(&it.key).is_some_and(|kept| kept.value == it.value)
+    };
+    // Only a general doubt excuses an unlisted key that was deleted or changed.
+    let general = [Uncertainty::OldPages, Uncertainty::Replay, Uncertainty::End];
+    let is_current = general.iter().any(|it| report.uncertain.contains(it))
+        || truths.any(|truth| firm().all(|it| has(truth, it)));
+    let is_written = |it| history.states.iter().any(|truth| has(&truth.1, it));
+    let last = history.states[ENTRIES - 1].0;
+    let has_true_users = report.access != Access::Intact
+        || history
+            .states
+            .iter()
+            .any(|it| it.0 >= report.revision.min(last) && it.1.access == state.access);
+    let may_be_refused = |key: &[u8]| {
+        report.uncertain.contains(&Uncertainty::Refused)
+            || listed(key).is_some_and(|it| it.reasons.contains(&Doubt::Disputed))
+    };
+    let mut forbidden = state.keys.values().filter(|it| it.value.starts_with(FORBIDDEN));
+    let claims = [
+        (is_current, "an unlisted key is outdated"),
+        (firm().all(is_written), "an unlisted value was never written"),
+        (has_true_users, "intact users are wrong"),
+        (forbidden.all(|it| may_be_refused(&it.key)), "a refused write has no warning"),
+    ];
+    claims.into_iter().find(|it| !it.0).map(|it| it.1)
 }
 
 fn damage(
@@ -112,6 +142,11 @@ fn damage(
         if chance(random, cut, 6) {
             file.truncate(random.random_range(file.len() * 2 / 3..file.len()));
         }
+    }
+    if chance(random, "old database", 8) {
+        database.clone_from(&commits[random.random_range(1..commits.len())].1);
+    } else if chance(random, "no database", 12) {
+        database.clear();
     }
     Files { database, log: (!chance(random, "no log", 8)).then_some(log) }
 }

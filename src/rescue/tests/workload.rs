@@ -20,13 +20,18 @@ use wire::{
     walpb::Metadata,
 };
 
-use super::pager::Pager;
+use super::{pager::Pager, tenants};
 use crate::{
     Workspace,
-    buckets::{AUTH, Table, Tables},
+    buckets::{AUTH, INDEX, SCHEDULED, TERM, Table, Tables},
+    rows::Rev,
 };
 
 pub(super) const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+/// The number of revisions that a restore skips.
+pub(super) const BUMP: i64 = 1_000_000_000;
+
+type Workload = fn(usize, &mut SmallRng, &Machine, &State) -> InternalRaftRequest;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct State {
@@ -41,19 +46,57 @@ pub(super) struct History {
     pub(super) states: Vec<(i64, State)>,
     /// For each of three members, its database after each commit, with the last applied index.
     pub(super) databases: [Vec<(usize, Vec<u8>)>; 3],
+    /// All buckets after the last entry.
+    tables: Tables,
+    is_restored: bool,
 }
 
 impl History {
     pub(super) fn new(seed: u64, length: usize) -> Self {
+        Self::of(request, &Tables::default(), seed, length)
+    }
+
+    pub(super) fn of_tenants(seed: u64, length: usize) -> Self {
+        Self::of(tenants::request, &Tables::default(), seed, length)
+    }
+
+    /// The history of a new cluster that starts from this one's last state, at a raised revision.
+    pub(super) fn restored(&self, seed: u64, length: usize) -> Self {
+        let mut tables = self.tables.clone();
+        let raised = Rev::first(self.states.last().unwrap().0 + BUMP).encode(false);
+        tables[Bucket::Key].insert(raised.clone(), Vec::new());
+        tables[Bucket::Meta].insert(SCHEDULED.to_vec(), raised);
+        tables[Bucket::Meta].retain(|name, _| name != INDEX && name != TERM);
+        Self { is_restored: true, ..Self::of(tenants::request, &tables, seed, length) }
+    }
+
+    /// The database of a copy that was made after the last entry, and then started on its own.
+    pub(super) fn started_copy(&self, term: Option<u64>) -> Vec<u8> {
+        let (mut tables, mut pager) = (self.tables.clone(), Pager::default());
+        let meta = &mut tables[Bucket::Meta];
+        meta.insert(INDEX.to_vec(), (self.entries.len() as u64 + 3).to_be_bytes().to_vec());
+        meta.remove(TERM);
+        meta.extend(term.map(|it| (TERM.to_vec(), it.to_be_bytes().to_vec())));
+        // Each commit writes one of the two meta pages.
+        (0..2).for_each(|_| pager.commit(&tables));
+        pager.file
+    }
+
+    fn of(request: Workload, start: &Tables, seed: u64, length: usize) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
         let workspace = Workspace {
             disk: Arc::new(SimDisk::new()),
             scratch: Path::new("/"),
             progress: &|_, _, _| {},
         };
-        let mut it = workspace.simulate(&Tables::default(), &|_| Ok(())).unwrap();
-        let mut history =
-            Self { entries: Vec::new(), states: Vec::new(), databases: Default::default() };
+        let mut it = workspace.simulate(start, &|_| Ok(())).unwrap();
+        let mut history = Self {
+            entries: Vec::new(),
+            states: Vec::new(),
+            databases: Default::default(),
+            tables: Tables::default(),
+            is_restored: false,
+        };
         let (mut pagers, mut state) = (<[Pager; 3]>::default(), State::default());
         for index in 1..=length {
             let request = request(index, &mut random, &it.machine, &state);
@@ -82,11 +125,12 @@ impl History {
                     files.push((index, pager.file.clone()));
                 }
             }
+            history.tables = tables;
         }
         history
     }
 
-    /// A member's log, which has only the entries after `purged`.
+    /// A member's log, which has only the entries after `purged`. A restore takes the place of the first.
     pub(super) fn log(&self, member: usize, purged: usize) -> Vec<u8> {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let config =
@@ -95,7 +139,8 @@ impl History {
         let mut wal = Wal::create(Arc::clone(&disk), Path::new("/wal"), identity, config).unwrap();
         if purged > 0 {
             let conf_state = Some(wire::raftpb::ConfState::default());
-            wal.mark_snapshot(&wire::walpb::Snapshot { index: purged as u64, term: 2, conf_state })
+            let term = if self.is_restored && purged == 1 { 1 } else { 2 };
+            wal.mark_snapshot(&wire::walpb::Snapshot { index: purged as u64, term, conf_state })
                 .unwrap();
         }
         for entries in self.entries[purged..].chunks(3) {

@@ -107,7 +107,10 @@ impl Auth {
     }
 
     /// Checks a logged request before it is applied.
-    pub(crate) fn permit(&self, request: &InternalRaftRequest, lessor: &Lessor) -> Verdict {
+    ///
+    /// # Errors
+    /// As [`Auth::may_range`] and [`Auth::is_admin`].
+    pub fn permit(&self, request: &InternalRaftRequest, lessor: &Lessor) -> Verdict {
         let store = self.store.read();
         if !store.enabled {
             return Ok(());

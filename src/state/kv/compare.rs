@@ -34,12 +34,12 @@ impl View<'_> {
         if count == 0 {
             return Ok(match target {
                 Ok(CompareTarget::Value) => false,
-                _ => satisfies(compare, 0.cmp(&operand(compare))),
+                _ => satisfies(compare.result, 0.cmp(&operand(compare))),
             });
         }
         for found in found {
             let ordering = self.ordering(compare, target.ok(), found)?;
-            if !satisfies(compare, ordering) {
+            if !satisfies(compare.result, ordering) {
                 return Ok(false);
             }
         }
@@ -82,9 +82,10 @@ fn operand(compare: &Compare) -> i64 {
     }
 }
 
-/// Whether `ordering` satisfies the comparison. An unknown operator always holds.
-fn satisfies(compare: &Compare, ordering: Ordering) -> bool {
-    match CompareResult::try_from(compare.result) {
+/// Whether `ordering` satisfies a comparison's operator. An unknown operator always holds.
+#[must_use]
+pub fn satisfies(operator: i32, ordering: Ordering) -> bool {
+    match CompareResult::try_from(operator) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
         Ok(CompareResult::NotEqual) => ordering.is_ne(),
         Ok(CompareResult::Greater) => ordering.is_gt(),

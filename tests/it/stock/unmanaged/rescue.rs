@@ -8,15 +8,21 @@ use serde_json::Value;
 
 use super::Shell;
 use crate::harness::{
-    cluster::Cluster,
+    cluster::{Cluster, READY},
     damage::{BLOCK, mixed},
     oracle::Kind,
+    phrases::recovery::{WRITES_BEHIND_GAP, WRITES_MERGED},
     safety::{ensure_safety, ensure_safety_eq},
+    wait,
 };
 
 const RESCUE: &str = "etcd-manager rescue $DATA";
 const READ: &str = "etcdctl get / --prefix | cksum; etcdctl user list; etcdctl lease list";
 const FILES: &str = "find $DATA -type f | sort | xargs cksum";
+const ENABLE_AUTH: &str =
+    "etcdctl user add root:secret; etcdctl role add root; etcdctl user grant-role root root
+etcdctl role add app; etcdctl role grant-permission app --prefix readwrite /app/
+etcdctl user grant-role ann app; etcdctl auth enable";
 
 async fn write(cluster: &Cluster, round: usize) -> Result<i64> {
     let (mut api, mut revision) = (cluster.nodes[0].api()?, 0);
@@ -28,13 +34,19 @@ async fn write(cluster: &Cluster, round: usize) -> Result<i64> {
 }
 
 /// Runs the commands of a report, and returns the content of the restored member.
-async fn restore(cluster: &mut Cluster, shell: &Shell, report: &Value) -> Result<String> {
+fn restore(cluster: &mut Cluster, shell: &Shell, report: &Value) -> Result<String> {
     let commands = report["commands"].as_array().context("no commands")?;
     let commands: Vec<_> = commands.iter().filter_map(Value::as_str).collect();
     shell.run(0, &format!("{}\nrm -r $DATA; mv *.restored $DATA", commands.join("\n")))?;
-    cluster.nodes[0].start()?;
-    cluster.ready().await?;
+    start(cluster, shell)?;
     shell.run(0, READ)
+}
+
+/// Waits as the shell's user, because authentication may be enabled.
+fn start(cluster: &mut Cluster, shell: &Shell) -> Result<()> {
+    cluster.nodes[0].start()?;
+    wait::until_blocking(READY, "the member answers a read", || shell.run(0, "etcdctl get /held"))
+        .map(drop)
 }
 
 async fn rescues(kind: Kind) -> Result<()> {
@@ -50,7 +62,7 @@ async fn rescues(kind: Kind) -> Result<()> {
     cluster.nodes[0].kill();
     shell.run(0, "rm -f $DATA/member/snap/db $DATA/member/kv/state.redb")?;
     let report = shell.json(0, &format!("{RESCUE} --to first.db"))?;
-    ensure_safety_eq!(restore(&mut cluster, &shell, &report).await?, expected);
+    ensure_safety_eq!(restore(&mut cluster, &shell, &report)?, expected);
 
     shell.run(0, "etcdctl del /key/1 --prefix")?;
     let revision = write(&cluster, 1).await?;
@@ -66,7 +78,31 @@ async fn rescues(kind: Kind) -> Result<()> {
     } else {
         damage_database(&shell, &database, &old)?
     };
-    ensure_safety_eq!(restore(&mut cluster, &shell, &report).await?, expected);
+    ensure_safety_eq!(restore(&mut cluster, &shell, &report)?, expected);
+    merges(&mut cluster, &mut shell)
+}
+
+/// Leaves an old database, and a log with a bad block that is followed by a refused write.
+fn merges(cluster: &mut Cluster, shell: &mut Shell) -> Result<()> {
+    let file = if cluster.nodes[0].kind == Kind::Ours { "kv/state.redb" } else { "snap/db" };
+    shell.run(0, ENABLE_AUTH)?;
+    cluster.nodes[0].stop()?;
+    shell.run(0, &format!("cp $DATA/member/{file} morning"))?;
+    shell.variables.insert("ETCDCTL_USER", "root:secret".to_owned());
+    start(cluster, shell)?;
+    shell.run(0, "etcdctl put /held before")?;
+    shell.run(0, "etcdctl put /held in-the-gap; etcdctl put /held after; etcdctl put /held true; etcdctl del /key/3 --prefix")?;
+    shell.run(0, "ETCDCTL_USER=ann:secret etcdctl put /app/own permitted")?;
+    shell.run(1, "ETCDCTL_USER=ann:secret etcdctl put /held refused")?;
+    let expected = shell.run(0, READ)?;
+    cluster.nodes[0].kill();
+    shell.run(0, &format!("cp morning $DATA/member/{file}; LC_ALL=C sed -i s/in-the-gap/IN-THE-GAP/ $DATA/member/wal/*.wal"))?;
+
+    let report = shell.says(0, RESCUE, WRITES_BEHIND_GAP)?;
+    let advised = report.lines().last().context("no report")?.trim_start_matches('#');
+    shell.says(11, advised, WRITES_MERGED)?;
+    let report = shell.json(11, &format!("{advised} --to merged.db"))?;
+    ensure_safety_eq!(restore(cluster, shell, &report)?, expected);
     Ok(())
 }
 
@@ -81,6 +117,11 @@ fn damage_database(shell: &Shell, database: &Path, old: &[u8]) -> Result<Value> 
         let facts = ["revision", "keys", "users", "leases"];
         ensure_safety!(facts.iter().all(|it| report[it] == intact[it]), "{report}");
     }
+    // An interrupted defragmentation leaves a copy, which makes up for a lost database.
+    disk::replace(&RealDisk, &database.with_file_name("db.tmp.1"), &new)?;
+    disk::replace(&RealDisk, database, &new[..4 * BLOCK])?;
+    ensure_safety_eq!(shell.json(0, RESCUE)?["keys"], intact["keys"]);
+    shell.run(0, "mv $DATA/member/snap/db.tmp.1 $DATA/member/snap/db")?;
     shell.run(12, "head -c 65536 /dev/zero >blank; etcd-manager rescue blank --to none.db")?;
     shell.run(0, "LC_ALL=C sed s/authUsers/authUserz/g $DATA/member/snap/db >no-users")?;
     shell.run(5, "etcd-manager rescue no-users --to none.db")?;
