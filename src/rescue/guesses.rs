@@ -161,13 +161,19 @@ impl<'a> Guesses<'a> {
                     let known = self.known.get_mut(&self.pool.name(put.key));
                     known.into_iter().for_each(|it| it.highest = place.high);
                 }
-                effect => {
-                    let Some(lease) = effect.revoked_lease() else { continue };
-                    let keys = self.leased.get(&lease).into_iter().flatten();
-                    let keys = keys.filter_map(|it| self.get(*it));
-                    let keys = keys.filter(|it| it.content.is_some_and(|it| it.lease == lease));
-                    Vec::from_iter(keys).into_iter().for_each(|it| self.delete(place, it));
-                }
+                effect => effect.revoked_lease().into_iter().for_each(|it| self.revoke(place, it)),
+            }
+        }
+    }
+
+    fn revoke(&mut self, place: &Place<'a>, lease: i64) {
+        for key in self.leased.get(&lease).cloned().unwrap_or_default() {
+            let has_lease = |it: &Known| it.content.is_some_and(|it| it.lease == lease);
+            let Some(known) = self.get(key).filter(has_lease) else { continue };
+            self.delete(place, known);
+            // A write in a gap may have detached the key, which a later comparison then shows.
+            if known.run != Some(self.run) && self.get(key).is_some_and(|it| it.content.is_none()) {
+                self.set(Known { content: None, run: None, ..known });
             }
         }
     }

@@ -23,6 +23,9 @@ use crate::{
     rows::KeyId,
 };
 
+/// The number of entries on each side of an anonymous one that are searched for an auth revision.
+const NEIGHBOURS_MAX: usize = 64;
+
 /// Whether etcd permitted a request. Where databases disagree, the later variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Permission {
@@ -197,13 +200,13 @@ impl<'a> Checker<'a> {
             return if is_exact { Permission::Granted } else { Permission::Unknown };
         }
         // Without a term, the simulation may have applied a change twice.
-        let has_exact_revision = is_exact && self.tree.buckets.tables.number(TERM) > 0;
-        let lowest = if has_exact_revision { auth.revision() } else { self.auth_revision };
+        let has_reached = (is_exact || (self.tree.matches_log && logged.index > self.tree.index))
+            && self.tree.buckets.tables.number(TERM) > 0;
+        let lowest = self.auth_revision.max(if has_reached { auth.revision() } else { 0 });
         if is_named && logged.auth_revision < lowest {
             return Permission::Refused;
         }
-        let has_same_revision = is_named
-            && logged.auth_revision == auth.revision()
+        let has_same_revision = self.revision_at(logged) == Some(auth.revision())
             && has_current_pages(self.evidence, self.tree);
         if is_exact || has_same_revision {
             return if is_permitted { Permission::Granted } else { Permission::Refused };
@@ -218,6 +221,19 @@ impl<'a> Checker<'a> {
             logged.index < self.last_named.max(self.tree.index)
         };
         if is_known { Permission::Unlikely } else { Permission::Unknown }
+    }
+
+    /// The auth revision at an entry. An anonymous request has none, so its neighbours show it.
+    fn revision_at(&self, logged: &Logged) -> Option<u64> {
+        if !logged.is_anonymous {
+            return Some(logged.auth_revision);
+        }
+        let log = &self.evidence.log;
+        let is_unchanged = |it: &&Logged| !it.changes_access();
+        let before = log.run_until(logged.index).iter().rev().take_while(is_unchanged);
+        let after = log.run_after(logged.index).iter().take_while(is_unchanged);
+        let near = before.take(NEIGHBOURS_MAX).chain(after.take(NEIGHBOURS_MAX));
+        near.filter(|it| !it.is_anonymous).map(|it| it.auth_revision).max()
     }
 
     /// Using or revoking a lease needs write access to its keys, which the simulation lacks.
