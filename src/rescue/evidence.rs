@@ -17,7 +17,7 @@ use crate::{
     error::RescueError,
     history::{self, File, Files},
     log::{Log, MemberLog, effects},
-    permissions, placement,
+    placement,
     report::{Damage, DamageKind},
     rows::{Pool, Proof, Rev, Row},
     sources::{self, Source},
@@ -84,9 +84,7 @@ impl<'a> Evidence<'a> {
         it.sources = sources;
         it.log.merge(logs)?;
         it.merge_rows()?;
-        placement::place_trees(&mut it);
-        let found = permissions::of_log(&it)?;
-        it.log.entries.iter_mut().zip(found).for_each(|(entry, it)| entry.permission = it);
+        placement::place_trees(&mut it.trees, &it.files, &it.log, &it.anchors, &mut it.damage);
         Ok(it)
     }
 
@@ -162,7 +160,7 @@ impl<'a> Evidence<'a> {
         let copies = self.rows.chunk_by(|a, b| a.rev == b.rev);
         self.rows = copies.map(|it| history::best(it, &self.files, &puts)).collect();
         self.anchors = Anchors::find(&self.rows, &puts);
-        self.anchors = placement::without_repetitions(self);
+        placement::drop_repetitions(&mut self.anchors, &self.trees, &self.files, &self.log);
         for row in &mut self.rows {
             let Row { file, is_reachable, .. } = *row;
             if !self.anchors.confirm(row, &puts, &self.log, &self.pool)? && is_reachable {

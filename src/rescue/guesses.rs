@@ -13,8 +13,7 @@ use wire::etcdserverpb::compare::CompareResult;
 
 use crate::{
     effects::{Branch, Comparison, Effect, Operand},
-    log::Logged,
-    permissions::Permission,
+    log::{Logged, Permission},
     rows::{Content, KeyId, Origin, Pool, Row},
 };
 

@@ -13,7 +13,7 @@ use crate::{
     error::RescueError,
     guesses::{Change, Guesses, Place},
     leases,
-    permissions::Permission,
+    log::Permission,
     ranges::END,
     report::{Doubt, Uncertainty},
     rows::{KeyId, Origin, Rev, Row},

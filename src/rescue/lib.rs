@@ -61,7 +61,8 @@ pub fn rescue(
     after_gap: AfterGap,
     workspace: &Workspace<'_>,
 ) -> Result<Report, RescueError> {
-    let evidence = Evidence::gather(sources, workspace)?;
+    let mut evidence = Evidence::gather(sources, workspace)?;
+    permissions::check(&mut evidence)?;
     let (empty, unknown) = (Tree::of_new_cluster(), Tree::unknown());
     let mut trees: Vec<&Tree> = evidence.trees.iter().collect();
     if trees.is_empty() {

@@ -15,7 +15,6 @@ use wire::{raftpb::Entry, walpb::Metadata};
 use crate::{
     effects::{Comparison, Effect, Effects, Operand},
     error::RescueError,
-    permissions::Permission,
     ranges::END,
     report::{Damage, DamageKind},
     rows::{Content, Pool},
@@ -24,6 +23,28 @@ use crate::{
 
 /// A higher number in a request stands for "any revision".
 const NAMED_REVISION_MAX: i64 = 1 << 53;
+
+/// Whether etcd permitted a request. Where databases disagree, the later variant wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Permission {
+    Unknown,
+    /// The users and roles of another moment forbid it.
+    Unlikely,
+    /// The users and roles of another moment permit it.
+    Likely,
+    Refused,
+    Granted,
+}
+
+impl Permission {
+    pub(crate) fn is_certain(self) -> bool {
+        self >= Self::Refused
+    }
+
+    pub(crate) const fn is_denied(self) -> bool {
+        matches!(self, Self::Unlikely | Self::Refused)
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Logged {

@@ -19,37 +19,21 @@ use crate::{
     effects::Effect,
     error::RescueError,
     evidence::Evidence,
-    log::{Logged, effects},
+    log::{Logged, Permission, effects},
     rows::KeyId,
 };
 
 /// The number of entries on each side of an anonymous one that are searched for an auth revision.
 const NEIGHBOURS_MAX: usize = 64;
 
-/// Whether etcd permitted a request. Where databases disagree, the later variant wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Permission {
-    Unknown,
-    /// The users and roles of another moment forbid it.
-    Unlikely,
-    /// The users and roles of another moment permit it.
-    Likely,
-    Refused,
-    Granted,
+/// Sets the permission of each entry of the log.
+pub(crate) fn check(evidence: &mut Evidence<'_>) -> Result<(), RescueError> {
+    let found = of_log(evidence)?;
+    evidence.log.entries.iter_mut().zip(found).for_each(|(entry, it)| entry.permission = it);
+    Ok(())
 }
 
-impl Permission {
-    pub(crate) fn is_certain(self) -> bool {
-        self >= Self::Refused
-    }
-
-    pub(crate) const fn is_denied(self) -> bool {
-        matches!(self, Self::Unlikely | Self::Refused)
-    }
-}
-
-/// Returns the permission of each entry of the log.
-pub(crate) fn of_log(evidence: &Evidence<'_>) -> Result<Vec<Permission>, RescueError> {
+fn of_log(evidence: &Evidence<'_>) -> Result<Vec<Permission>, RescueError> {
     let uses_auth = is_used(evidence);
     let initial = |it: &Logged| {
         if uses_auth && it.may_write() { Permission::Unknown } else { Permission::Granted }

@@ -10,31 +10,34 @@ use crate::{
     buckets::TERM,
     database::{Condition, Tree},
     effects::Effect,
-    evidence::Evidence,
-    history::File,
+    history::{File, Files},
     log::{Log, effects},
-    report::DamageKind,
+    report::{Damage, DamageKind},
 };
 
 /// Drops the anchors that match a snapshot's rows to entries after that snapshot. Those requests only
 /// repeat old values. If most keys match, it is the snapshot's index that belongs to another log.
-pub(crate) fn without_repetitions(evidence: &Evidence<'_>) -> Anchors {
-    let mut anchors = evidence.anchors.0.clone();
-    for tree in evidence.trees.iter().filter(|it| evidence.condition(it) == Condition::Checksummed)
+pub(crate) fn drop_repetitions(anchors: &mut Anchors, trees: &[Tree], files: &Files, log: &Log) {
+    let anchors = &mut anchors.0;
+    for tree in trees.iter().filter(|it| files[&it.file].condition.get() == Condition::Checksummed)
     {
         let repeats = |it: &Position| it.index > tree.index && Some(it.revision) <= tree.revision;
-        let later = effects(evidence.log.between(tree.index, u64::MAX));
+        let later = effects(log.between(tree.index, u64::MAX));
         let keys: HashSet<_> = later.filter_map(|it| it.1.written_key()).collect();
         if anchors.iter().filter(|it| repeats(it)).count() * 2 < keys.len() {
             anchors.retain(|it| !repeats(it));
         }
     }
-    Anchors(anchors)
 }
 
 /// Places the trees, and sorts them.
-pub(crate) fn place_trees(evidence: &mut Evidence<'_>) {
-    let Evidence { log, anchors, files, trees, damage, .. } = evidence;
+pub(crate) fn place_trees(
+    trees: &mut [Tree],
+    files: &Files,
+    log: &Log,
+    anchors: &Anchors,
+    damage: &mut Vec<Damage>,
+) {
     for tree in &mut *trees {
         let file = &files[&tree.file];
         let revision = tree.revision.unwrap_or(file.revision);

@@ -116,9 +116,9 @@ impl Replay {
             && !stored.buckets.tables[Bucket::AuthUsers].is_empty();
         let permissions_since =
             if may_hide_change { stored.index } else { change.map_or(0, |it| it.index) };
-        let has_users = stored.has_whole(&AUTH);
+        let has_users = stored.has_whole(&AUTH) && log.is_whole(stored.index, start.index);
         let is_exact = draft.lost.first_in(0, start.revision).is_none()
-            && has_users
+            && stored.has_whole(&AUTH)
             && draft.leases.has_whole(&leases::BUCKETS);
         let (at, confirmed, pending) = (start, start, Vec::new());
         Ok(Self {
@@ -175,7 +175,7 @@ impl Replay {
 
     /// Whether the entries since the last confirmation ran as they did in the cluster.
     fn is_sure(&self) -> bool {
-        self.is_exact && self.confirmed.index >= self.permissions_since
+        self.is_exact && self.confirmed.index >= self.permissions_since.max(self.skipped)
     }
 
     /// Returns the new rows, or `None` if this build cannot apply the entry.
@@ -261,7 +261,7 @@ impl Replay {
     }
 
     fn confirm(&mut self, draft: &mut Draft<'_>, position: Position) {
-        let is_guessed = self.pending.iter().any(|it| it.origin == Origin::Inferred);
+        let is_guessed = self.pending.iter().any(|it| !draft.rows.contains_key(&it.rev));
         if is_guessed && self.unchecked > self.confirmed.index {
             draft.uncertain.insert(Uncertainty::Refused);
         }
