@@ -98,7 +98,8 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
     ensure!(audit.contains("revision 2, changes user.ann"), "{audit}");
     wait::until_blocking(SOON, "the kit has the last spec", || {
         run("backup create")?;
-        let drill = run(&format!("backup verify --from {to} --key-file offline.key --output json"))?;
+        let drill =
+            run(&format!("backup verify --from {to} --key-file offline.key --output json"))?;
         ensure!(serde_json::from_str::<Value>(&drill)?["kit"]["spec_revision"] == 3, "{drill}");
         Ok(())
     })?;
