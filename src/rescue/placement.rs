@@ -15,14 +15,16 @@ use crate::{
     report::{Damage, DamageKind},
 };
 
-/// Drops the anchors that match a snapshot's rows to entries after that snapshot. Those requests only
-/// repeat old values. If most keys match, it is the snapshot's index that belongs to another log.
+/// Drops the anchors that match a sound file's rows to entries after its index. Those requests only
+/// repeat old values. If most keys match, it is the index that is wrong.
 pub(crate) fn drop_repetitions(anchors: &mut Anchors, trees: &[Tree], files: &Files, log: &Log) {
     let anchors = &mut anchors.0;
-    for tree in trees.iter().filter(|it| files[&it.file].condition.get() == Condition::Checksummed)
-    {
+    for tree in trees.iter().filter(|it| files[&it.file].is_sound()) {
         let repeats = |it: &Position| it.index > tree.index && Some(it.revision) <= tree.revision;
-        let later = effects(log.between(tree.index, u64::MAX));
+        // Without a checksum, the index may be outdated. Most writes up to the last match then match.
+        let last = anchors.iter().rfind(|it| repeats(it)).map_or(0, |it| it.index);
+        let is_snapshot = files[&tree.file].condition.get() == Condition::Checksummed;
+        let later = effects(log.between(tree.index, if is_snapshot { u64::MAX } else { last }));
         let keys: HashSet<_> = later.filter_map(|it| it.1.written_key()).collect();
         if anchors.iter().filter(|it| repeats(it)).count() * 2 < keys.len() {
             anchors.retain(|it| !repeats(it));
