@@ -11,7 +11,7 @@ use crate::{
     buckets::Tables,
     draft::Draft,
     effects::Effect,
-    log::effects,
+    log::{Logged, effects},
     ranges::END,
     report::{Doubt, Uncertainty},
 };
@@ -45,8 +45,16 @@ pub(crate) fn at(draft: &Draft<'_>, index: u64) -> Tables {
             tables[*bucket].entry(key.to_vec()).or_insert(row);
         }
     }
+    // Revoking a lease needs write access to its keys, so a logged revocation may have been refused.
+    let is_current = tree.buckets.current.contains(&Bucket::Lease);
+    let has_survived = |entry: &Logged, key: &[u8]| {
+        entry.index <= tree.index
+            && stored[Bucket::Lease].contains_key(key)
+            && (is_current || entry.permission.is_denied())
+    };
     for (entry, effect) in effects(log.between(start, index)) {
         match effect {
+            Effect::Switch(Bucket::Lease, key, None) if has_survived(entry, key) => {}
             Effect::Switch(bucket, key, None) => drop(tables[*bucket].remove(&**key)),
             // Either alarm makes etcd refuse new leases.
             Effect::Switch(Bucket::Lease, ..) if !tables[Bucket::Alarm].is_empty() => {}

@@ -180,6 +180,10 @@ fn unchecked(report: &Report) -> Vec<String> {
             counted(report.unchecked_values, "value")
         )
     }));
+    let is_short = report.damage.iter().any(|it| matches!(it.kind, DamageKind::LogShort { .. }));
+    items.extend((report.verdict == Verdict::Complete && is_short).then(|| {
+        "The log ends too early to confirm the database's last commit. If the disk has also lost writes to the database, users and leases may be older than the keys.".to_owned()
+    }));
     items.extend(report.files_without_term.iter().map(|it| {
         format!("{it} has no raft term, as is normal before etcd 3.5. If it comes from a copy on which etcd was started, changes to users and leases on that copy would go unnoticed.")
     }));

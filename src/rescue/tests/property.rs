@@ -26,6 +26,12 @@ fn refused_requests_and_an_earlier_restore_mislead_no_rescue() {
     check(0..4, of_tenants);
 }
 
+/// In this history, a lease outlasts a refused revocation, and later writes use it.
+#[test]
+fn a_refused_revocation_costs_no_later_write() {
+    assert_eq!(count_verdicts(48..49, 30..31, plain), (1, 0));
+}
+
 #[test]
 fn soak_a_complete_rescue_is_the_true_state_in_many_histories() {
     check(4..150, plain);
@@ -51,11 +57,21 @@ fn of_tenants(seed: u64) -> (History, usize) {
 }
 
 fn check(seeds: std::ops::Range<u64>, make: fn(u64) -> (History, usize)) {
+    let (complete, partial) = count_verdicts(seeds, 0..TRIALS, make);
+    assert!(complete > partial / 4 && partial > complete / 4, "{complete} and {partial}");
+}
+
+/// Fails if a report is wrong. Returns the numbers of complete and of partial results.
+fn count_verdicts(
+    seeds: std::ops::Range<u64>,
+    trials: std::ops::Range<u64>,
+    make: fn(u64) -> (History, usize),
+) -> (usize, usize) {
     let (mut complete, mut partial, mut faults) = (0, 0, Vec::new());
     for seed in seeds {
         let (history, purged) = make(seed);
         let logs = [0, 1, 2].map(|member| history.log(member, purged));
-        for trial in 0..TRIALS {
+        for trial in trials.clone() {
             let random = &mut SmallRng::seed_from_u64(seed * TRIALS + trial);
             let count = [1, 1, 1, 2, 3][random.random_range(0..5)];
             let mut steps = Vec::new();
@@ -74,9 +90,8 @@ fn check(seeds: std::ops::Range<u64>, make: fn(u64) -> (History, usize)) {
             faults.extend(found.map(|it| format!("{case}: {it}")));
         }
     }
-    println!("{complete} complete, {partial} partial");
     assert!(faults.is_empty(), "{faults:#?}");
-    assert!(complete > partial / 4 && partial > complete / 4);
+    (complete, partial)
 }
 
 /// The first false claim of a report. `may_mix` excuses users and leases that are older than the keys.
