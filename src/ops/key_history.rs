@@ -15,7 +15,7 @@ use wire::{
 
 pub use self::{
     earlier_version::{EarlierVersion, VersionTracker},
-    span::Span,
+    span::{IN_BACKUPS, Span},
 };
 pub use crate::restore::prefix::{live::Retained, selection::namespace_named_by};
 use crate::{
@@ -24,10 +24,7 @@ use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED, USAGE},
     reporter::Reporter,
-    restore::prefix::{
-        cluster::{Cluster, ClusterError, Connection},
-        live::under,
-    },
+    restore::prefix::cluster::{Cluster, ClusterError, Connection},
 };
 
 /// Receives each change, in revision order.
@@ -100,32 +97,14 @@ impl HistoryReader {
 
     /// Whether the key exists now.
     pub async fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        let range = RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() };
-        match self.first_key(range).await {
-            Ok(found) => Ok(found.is_some()),
-            Err(error) => Err(self.failure(&error).await),
-        }
-    }
-
-    /// Another key that `--prefix key` selects at `revision`. A compacted revision has none.
-    pub async fn longer_key(
-        &mut self,
-        key: &[u8],
-        revision: i64,
-    ) -> Result<Option<Vec<u8>>, Failure> {
-        let range = RangeRequest { key: [key, &[0]].concat().into(), revision, ..under(key) };
-        match self.first_key(range).await {
-            Ok(found) => Ok(found),
-            Err(error) if error.is(Rejection::Compacted) => Ok(None),
-            Err(error) => Err(self.failure(&error).await),
-        }
-    }
-
-    async fn first_key(&mut self, range: RangeRequest) -> Result<Option<Vec<u8>>, ClusterError> {
-        let range = RangeRequest { limit: 1, keys_only: true, ..range };
+        let range =
+            RangeRequest { key: key.to_vec().into(), keys_only: true, ..Default::default() };
         let connection = &mut self.connection;
         let read = connection.read(async |it| it.range_within(range.clone(), usize::MAX).await);
-        Ok(Box::pin(read).await?.kvs.pop().map(|pair| pair.key.to_vec()))
+        match Box::pin(read).await {
+            Ok(found) => Ok(!found.kvs.is_empty()),
+            Err(error) => Err(self.failure(&error).await),
+        }
     }
 
     async fn try_replay(

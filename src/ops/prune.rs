@@ -87,8 +87,14 @@ impl<'a> Pruning<'a> {
         })?;
         let draft = given.backup.filter(|it| !it.has_retention_of(&rules));
         if draft.is_some() {
+            let effect = match is_preview {
+                true => {
+                    "The verdicts follow the applied one, and a note marks each further backup that the file would delete"
+                }
+                false => "`etcd-manager plan` shows the difference",
+            };
             reporter.warning(&format!(
-                "the retention in {} differs from the applied one, and is not used. `etcd-manager plan` shows the difference",
+                "the retention in {} differs from the applied one, and is not used yet. {effect}",
                 file.display()
             ));
         }

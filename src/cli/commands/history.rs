@@ -13,7 +13,7 @@ use ops::{
         key_text::{Prefix, escape},
     },
     environment::Environment,
-    key_history::{HistoryReader, Retained, Span},
+    key_history::{HistoryReader, IN_BACKUPS, Retained, Span},
     outcome::{Failure, Outcome, USAGE},
     reporter::{Output, Reporter},
 };
@@ -131,6 +131,9 @@ fn print_range(arguments: &History, span: Span, retained: Retained, reporter: &m
         reporter.line(&format!(
             "The oldest readable revision is {oldest}. A compaction can discard this history at any moment."
         ));
+    }
+    if arguments.since.is_none() && oldest > 1 && !reporter.is_json() {
+        reporter.line(&format!("Earlier changes were compacted. {IN_BACKUPS}."));
     }
     if arguments.since.is_none() && since > oldest {
         reporter.aside(&format!(

@@ -42,6 +42,10 @@ struct RestoreArgs {
     #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]
     #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost"])]
     prefix: Vec<Prefix>,
+    /// With --prefix: select only the key of that name, and no longer ones
+    #[arg(long, requires = "prefix", conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
+    #[arg(conflicts_with_all = ["v2_only", "unknown_lease_ttl", "trust_records", "skip_space_check"])]
+    exact: bool,
     /// Like --prefix, for one Kubernetes namespace with its custom resources
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
@@ -119,6 +123,7 @@ impl Convert for RestoreArgs {
         let is_partial = self.is_partial();
         let selection = KeySelection {
             prefixes: self.prefix,
+            is_exact: self.exact,
             namespace: self.namespace,
             lists_keys: self.keys,
         };

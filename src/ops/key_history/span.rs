@@ -5,6 +5,9 @@ use crate::{
     restore::prefix::live::Retained,
 };
 
+/// The advice for a compacted history.
+pub const IN_BACKUPS: &str = "If you have backups, `etcd-manager backup diff` searches them";
+
 /// The changes after revision `since`, up to and including `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
@@ -22,7 +25,9 @@ impl Span {
     ) -> Result<Self, Failure> {
         for (option, revision) in [("--since", since), ("--until", until)] {
             if let Some(refusal) = revision.and_then(|it| retained.refusal(it)) {
-                return Err(Failure::new(USAGE, format!("{option}: {refusal}")));
+                let is_compacted = revision < Some(retained.oldest);
+                let next = if is_compacted { format!(". {IN_BACKUPS}") } else { String::new() };
+                return Err(Failure::new(USAGE, format!("{option}: {refusal}{next}")));
             }
         }
         let until = until.unwrap_or(retained.current);

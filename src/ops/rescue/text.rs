@@ -41,13 +41,13 @@ pub fn report(rescued: &Rescued, request: &RescueRequest) -> Vec<String> {
         section("Not checked", unchecked(report));
     }
     lines.extend(wrap(&verdict(report), "", WIDTH));
+    if report.writes_after_gap > 0 && !request.merge_later {
+        lines.push("Before you restore, see what the writes behind the gap add:".to_owned());
+        lines.push(printable(&format!("  {} --merge-later", command(request))));
+        lines.push(String::new());
+    }
     if report.verdict != Verdict::Failed {
         lines.extend(next_steps(rescued, request).iter().map(|it| printable(it)));
-    }
-    if report.writes_after_gap > 0 && !request.merge_later {
-        lines.push(String::new());
-        lines.push("# To see what the writes behind the gap add, run:".to_owned());
-        lines.push(printable(&format!("#   {} --merge-later", command(request))));
     }
     lines
 }
@@ -119,13 +119,20 @@ fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Whether the log's requests were numbered without proof. Fewer revisions may then be reported than
+/// the cluster had, and as lost.
+fn has_uncounted_revisions(report: &Report) -> bool {
+    [Uncertainty::Merged, Uncertainty::End].iter().any(|it| report.uncertain.contains(it))
+}
+
 fn saved(report: &Report) -> Vec<String> {
     let mut items = vec![format!(
-        "{}, {} and {} at revision {}. Authentication is {}.",
+        "{}, {} and {} at revision {}{}. Authentication is {}.",
         counted(report.keys, "key"),
         counted(report.leases as u64, "lease"),
         counted(report.users as u64, "user"),
         report.revision,
+        if has_uncounted_revisions(report) { " or later" } else { "" },
         if report.auth_enabled { "on" } else { "off" },
     )];
     items.extend(report.v2_keys.then(|| "The keys of API v2.".to_owned()));
@@ -198,8 +205,13 @@ fn losses(report: &Report) -> Vec<String> {
         let more = (lost.len() - shown.len()) as u64;
         let more =
             if more > 0 { format!(" and {}", counted(more, "more range")) } else { String::new() };
+        let uncounted = if has_uncounted_revisions(report) {
+            " An unknown number of others may be lost too."
+        } else {
+            ""
+        };
         items.push(format!(
-            "Keys may be missing, and their names are unknown. Lost revisions: {}{more}.",
+            "Keys may be missing, and their names are unknown. Lost revisions: {}{more}.{uncounted}",
             shown.join(", ")
         ));
     }
@@ -224,7 +236,7 @@ fn losses(report: &Report) -> Vec<String> {
             "The other members may have later writes. Add their data directories as sources."
         }
         Later::Lost => {
-            "Later writes are LOST: the log goes on, but cannot be replayed from this revision."
+            "Later writes are LOST: the log continues, but cannot be replayed from this revision."
         }
     };
     items.extend(uncertain.chain(users).chain([later]).map(str::to_owned));
@@ -271,7 +283,7 @@ const fn uncertainty(it: Uncertainty) -> &'static str {
             "The last writes could not be checked against the log. Keys and leases may be from different moments."
         }
         Uncertainty::Unlinked => {
-            "Nothing shows that the snapshot or db file belongs to the log. Check that both are of this cluster. The log's writes were added to it by guess."
+            "Nothing shows that the snapshot or db file belongs to the log. Check that both are of this cluster. The outcome of the log's writes had to be guessed."
         }
         Uncertainty::Uncommitted => {
             "The cluster may have discarded the last requests in the log. The other members' data directories can settle that."
@@ -292,6 +304,7 @@ const fn uncertainty(it: Uncertainty) -> &'static str {
 
 fn verdict(report: &Report) -> String {
     match report.verdict {
+        Verdict::Complete if report.writes_after_gap > 0 => format!("Verdict: complete up to revision {}, but WITHOUT {} behind a gap in the log.", report.revision, counted(report.writes_after_gap, "later write request")),
         Verdict::Complete if report.later_writes != Later::NoSign => format!("Verdict: complete up to revision {}, but later writes may be lost.", report.revision),
         Verdict::Complete => format!("Verdict: complete. This is the cluster's state at revision {}.", report.revision),
         Verdict::Partial => "Verdict: partial. Another member's data directory or an older snapshot, added as a source, may improve the result.".to_owned(),

@@ -96,29 +96,22 @@ async fn suggest_restore(
         (arguments.subject(), earlier);
     let namespace = namespace_named_by(key).filter(|_| ends_namespace);
     let mut options = vec!["--revision".to_owned(), revision.to_string()];
-    let mut other = None;
     let (goal, command) = if let Some(name) = namespace {
         let selection = ["restore", "--namespace", name].map(str::to_owned).to_vec();
         let goal = format!("namespace {name} and its objects as they were before its deletion");
         (goal, command_line(&[selection, options, arguments.connection()].concat()))
     } else {
-        other = reader.longer_key(key, revision).await?.map(|it| escape(&it));
+        options.insert(0, "--exact".to_owned());
         options.extend(reader.exists(key).await?.then(|| "--overwrite".to_owned()));
-        options.extend(other.is_some().then(|| "--keys".to_owned()));
         options.extend(arguments.connection());
         (format!("the version of revision {written}"), restore_command(key, &options))
     };
     let command = (reader.retained().await?.oldest <= revision).then_some(command);
     if reporter.is_json() {
-        let fields = json!({ "revision": revision, "namespace": namespace, "other_key": other, "command": command });
+        let fields = json!({ "revision": revision, "namespace": namespace, "command": command });
         reporter.json_line("undo", fields);
     } else if let Some(command) = command {
         reporter.line(&format!("\nTo restore {goal}, run:\n    {command}"));
-        if let Some(other) = other {
-            reporter.line(&format!(
-                "That also selects longer keys, such as {other}, so check the plan before you confirm."
-            ));
-        }
         print_limits(reporter);
     } else {
         reporter.line(&format!("\nNo command: revision {revision} has just been compacted."));

@@ -101,7 +101,7 @@ pub(super) async fn spool(
 }
 
 /// A request for all keys that start with `prefix`.
-pub(crate) fn under(prefix: &[u8]) -> RangeRequest {
+fn under(prefix: &[u8]) -> RangeRequest {
     // For etcd, the end `\0` is unbounded. No key is empty.
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
     let end = last.map_or_else(|| vec![0], |at| [&prefix[..at], &[prefix[at] + 1]].concat());

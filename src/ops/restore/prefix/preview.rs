@@ -46,7 +46,7 @@ pub(super) async fn preview(
     let mut unmatched = Vec::from_iter(&selection.prefixes);
     loop {
         let select = |pair: &KeyValue| {
-            unmatched.retain(|it| !pair.key.starts_with(&it.0));
+            unmatched.retain(|it| !selection.matches(it, &pair.key));
             if let Some(survey) = &mut survey {
                 survey.observe(pair);
             }
@@ -76,7 +76,9 @@ pub(super) async fn preview(
                 None => Vec::new(),
             };
             notes.extend(
-                unmatched.iter().map(|it| format!("No key has the prefix {it} in this state.")),
+                unmatched
+                    .iter()
+                    .map(|it| format!("No key has the {} {it} in this state.", selection.noun())),
             );
             return Ok((summary, writes.into_reader().map_err(failed)?, notes));
         }

@@ -11,6 +11,8 @@ pub(super) const REGISTRY: &str = "/registry/";
 #[derive(Debug, Clone)]
 pub struct KeySelection {
     pub prefixes: Vec<Prefix>,
+    /// Whether each prefix selects only the key of that name.
+    pub is_exact: bool,
     pub namespace: Option<String>,
     /// Whether the plan lists every key that differs from the cluster's.
     pub lists_keys: bool,
@@ -37,8 +39,17 @@ impl KeySelection {
         self.prefixes.iter().map(|it| it.0.as_slice()).chain(registry)
     }
 
+    pub(super) fn matches(&self, prefix: &Prefix, key: &[u8]) -> bool {
+        if self.is_exact { key == prefix.0 } else { key.starts_with(&prefix.0) }
+    }
+
+    /// What a prefix is called in messages.
+    pub(super) const fn noun(&self) -> &'static str {
+        if self.is_exact { "name" } else { "prefix" }
+    }
+
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|it| key.starts_with(&it.0))
+        self.prefixes.iter().any(|it| self.matches(it, key))
             || self.namespace.as_deref().is_some_and(|name| namespace_of(key) == Some(name))
     }
 }
@@ -46,7 +57,7 @@ impl KeySelection {
 impl fmt::Display for KeySelection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let namespace = self.namespace.iter().map(|it| format!("namespace {it}"));
-        let prefixes = self.prefixes.iter().map(|it| format!("prefix {it}"));
+        let prefixes = self.prefixes.iter().map(|it| format!("{} {it}", self.noun()));
         f.write_str(&Vec::from_iter(namespace.chain(prefixes)).join(" or "))
     }
 }

@@ -65,7 +65,7 @@ async fn mistakes_are_found_and_undone(kind: Kind) -> Result<()> {
     // Revisions 8 and 9. The compaction keeps the version of revision 8.
     let [key, escaped] = ODD;
     root(&format!("etcdctl put -- {key} $'good\\e'; etcdctl put /other y; etcdctl compact 9"))?;
-    root(&format!("etcdctl put -- {key} bad; etcdctl put -- {key}2 x"))?;
+    root(&format!("etcdctl put -- {key}2 x; etcdctl put -- {key} bad; etcdctl put -- {key}2 y"))?;
     let odd = format!("-- {}", base::shell::quote(escaped));
     let listed = history(&format!("--values --output json {odd}"))?;
     assert_eq!(lines(&listed, "range")[0]["oldest_revision"], 9);
@@ -74,8 +74,7 @@ async fn mistakes_are_found_and_undone(kind: Kind) -> Result<()> {
     ensure!(!report.contains("good") && !report.contains('\x1b'), "{report}");
     paste(&shell, &report)?;
     ensure_safety_eq!(root(&format!("etcdctl get --print-value-only -- {key}"))?, "good\x1b\n");
-    let undo = lines(&history(&format!("--output json {odd}"))?, "undo");
-    assert_eq!(undo[0]["other_key"], format!("{escaped}2"));
+    ensure_safety_eq!(root(&format!("etcdctl get --print-value-only -- {key}2"))?, "y\n");
 
     root("etcdctl del /app/ --prefix")?;
     let oldest = phrases::restore::oldest_readable(9);
