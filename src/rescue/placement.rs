@@ -11,7 +11,7 @@ use crate::{
     database::{Condition, Tree},
     effects::Effect,
     history::{File, Files},
-    log::{Log, effects},
+    log::{Log, Logged, effects},
     report::{Damage, DamageKind},
 };
 
@@ -84,8 +84,13 @@ fn place_lone(tree: &mut Tree, file: &File, log: &Log, anchors: &Anchors) -> boo
         fits(&tree.index) || (tree.revision.is_none() && anchors.bounds(tree.index).0 <= revision);
     if fits_own && (term == 0 || log.allows_term(tree.index, term)) {
         (tree.matches_log, tree.lacks_term) = (true, term == 0);
-        if tree.lacks_term && file.is_sound() {
+        // A copy and its original can reach the same term, each with entries of its own.
+        if file.is_sound() {
+            let index = tree.index;
             rewind(tree, log, anchors);
+            if log.between(tree.index, index).iter().any(Logged::changes_access) {
+                tree.buckets.tables[Bucket::Meta].remove(TERM);
+            }
         }
         return false;
     }

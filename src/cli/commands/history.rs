@@ -25,7 +25,7 @@ use crate::{
     ui::Ui,
 };
 
-const LIMITS: &str = "A restore deletes no key, and skips keys whose lease has expired.";
+const LIMITS: &str = "A restore creates every selected key that is missing now, unless its lease has expired. It deletes no key.";
 
 #[derive(Debug, Args)]
 pub(crate) struct History {

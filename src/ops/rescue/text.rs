@@ -263,7 +263,7 @@ const fn meaning(doubt: Doubt) -> Option<&'static str> {
             "etcd probably refused the last request for the key. It was applied only if no other value is known"
         }
         Doubt::LeaseLost => {
-            "the key expires an hour after the restore, unless its new lease is renewed"
+            "the key expires an hour after the restore, unless its new lease is renewed. If it is also inferred, etcd may have refused the write because the lease did not exist"
         }
         Doubt::Inferred | Doubt::MaybeDeleted | Doubt::MaybeTorn | Doubt::MaybeOutdated => {
             return None;
@@ -297,7 +297,7 @@ const fn uncertainty(it: Uncertainty) -> &'static str {
             "The users and roles of the time are unknown, so writes that etcd refused may be among the inferred ones."
         }
         Uncertainty::Revision => {
-            "No source shows the cluster's last revision. If it was restored more than once, raise --bump-revision above any revision that clients have seen."
+            "No source shows the cluster's last revision. The restore commands add only 2,000,000,000. If earlier restores have raised the revision further, pass a --bump-revision above any revision that clients have seen."
         }
     }
 }

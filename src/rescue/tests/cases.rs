@@ -102,6 +102,9 @@ fn a_copy_that_was_started_hides_no_entry_of_the_log() {
     assert!(report.damage.iter().any(|it| it.kind == DamageKind::Diverged), "{report:?}");
     assert!(report.verdict == Verdict::Partial && state == *truth, "{report:?}");
 
+    let (report, state) = run(&[log.clone(), checksummed(&copy.started_copy(Some(2)))]).unwrap();
+    assert!(state == *truth, "the copy has reached the log's term: {report:?}");
+
     let (report, state) = run(&[log, checksummed(&copy.started_copy(None))]).unwrap();
     assert!(report.files_without_term == ["/source-1"] && state == *truth, "{report:?}");
 }

@@ -23,6 +23,9 @@ use crate::{
 
 /// How long to wait for a participating host that has since become unreachable.
 const MISSING_MAX: Duration = Duration::from_secs(10 * 60);
+/// The same while a majority serves. No backups are taken until the recovery is closed, and a host
+/// that returns later joins as a new member.
+const SERVING_MISSING_MAX: Duration = Duration::from_secs(30);
 /// A staged directory counts as lost after this many turns without it. Its disk may be mounted late.
 const NOT_STAGED_MAX: u32 = 10;
 /// For this long, the first election is awaited at a short interval.
@@ -151,7 +154,7 @@ impl RecoveryDriver {
             return self.wait_or_fail(recovery, spec, lineage, &observation).await;
         }
         let lost = self.uninstallable(recovery, spec, lineage).len();
-        if placed.len() + lost < members && self.lasted() < MISSING_MAX {
+        if placed.len() + lost < members && self.lasted() < SERVING_MISSING_MAX {
             return Ok(Next::Round);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
