@@ -99,7 +99,7 @@ fn merges(cluster: &mut Cluster, shell: &mut Shell) -> Result<()> {
     shell.run(0, &format!("cp morning $DATA/member/{file}; LC_ALL=C sed -i s/in-the-gap/IN-THE-GAP/ $DATA/member/wal/*.wal"))?;
 
     let report = shell.says(0, RESCUE, WRITES_BEHIND_GAP)?;
-    let advised = report.lines().last().context("no report")?.trim_start_matches('#');
+    let advised = report.lines().find(|it| it.ends_with("--merge-later")).context("no advice")?;
     shell.says(11, advised, WRITES_MERGED)?;
     let report = shell.json(11, &format!("{advised} --to merged.db"))?;
     ensure_safety_eq!(restore(cluster, shell, &report)?, expected);
