@@ -21,20 +21,22 @@ fn hiding(command: &clap::Command, hides: impl Fn(&Arg) -> bool) -> clap::Comman
     command.clone().mut_args(|option| if hides(&option) { option.hide(true) } else { option })
 }
 
-/// The reference of a command and its subcommands, without the shared options.
+/// The summary, the usage and the option names of a command and its subcommands.
 fn reference(command: &clap::Command, parent: &str) -> String {
     if command.get_name() == "help" {
         return String::new();
     }
     let title = format!("{parent} {}", command.get_name());
-    let own =
-        hiding(command, |it| is_connection(it) || it.is_global_set() || it.get_id() == "help");
-    let mut text = format!("\n## {title}\n\n{}", help_block(own));
-    let shared: Vec<&Arg> = command.get_arguments().filter(|it| is_connection(it)).collect();
-    if !shared.is_empty() {
-        let has_agent = shared.iter().any(|it| it.get_id() == "agent");
-        let except = if has_agent { "" } else { " other than `--agent`" };
-        text += &format!("\nAlso takes the [connection options](#shared-options){except}.\n");
+    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    let usage = command.clone().render_usage().to_string();
+    let usage = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim));
+    let mut text = format!("\n## {title}\n\n{about}.\n\n```text\n{}\n```\n", usage.join("\n"));
+    let own = command.get_arguments().filter(|it| {
+        !(is_connection(it) || it.is_global_set() || it.is_hide_set() || it.get_id() == "help")
+    });
+    let names = Vec::from_iter(own.filter_map(|it| Some(format!("`--{}`", it.get_long()?))));
+    if !names.is_empty() {
+        text += &format!("\nOptions: {}.\n", names.join(", "));
     }
     text.extend(command.get_subcommands().map(|child| reference(child, &title)));
     text
@@ -48,10 +50,10 @@ fn the_command_reference_matches_the_help() {
     let find = |name: &str| program.find_subcommand(name).unwrap();
     let shared = hiding(find("status"), |it| !is_connection(it)).help_template("{all-args}");
     let mut page = format!(
-        "# etcd-manager on the command line\n\n## etcd-manager\n\n{}\n## Shared options\n\n\
-         Every command takes `--yes`, `--verbose` and `--help`. Where noted, a command also takes \
-         these options.\n\n{}",
-        help_block(program.clone()),
+        "# etcd-manager on the command line\n\nThis page lists the commands and their options. \
+         `etcd-manager COMMAND --help` and the man pages explain each option, and give examples.\n\n\
+         ## Shared options\n\nEvery command takes `--yes`, `--verbose` and `--help`. The commands that \
+         contact a cluster also take these options.\n\n{}",
         help_block(shared),
     );
     for name in groups::GROUPS.iter().flat_map(|(_, names)| *names) {

@@ -64,43 +64,20 @@ fn gate_description(gate: &Gate) -> String {
     }
 }
 
-#[cfg(test)]
-fn support(disposition: Disposition) -> String {
-    match disposition {
-        Disposition::Served => "served".to_owned(),
-        Disposition::NoEffect(reason) => format!("no effect: {reason}"),
-        Disposition::Refused(reason) => format!("refused: {reason}"),
-    }
-}
-
 /// Generates docs/etcd-node/flags.md.
 #[cfg(test)]
 fn flags_page() -> String {
-    let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag and [feature gate](#feature-gates) of etcd 3.5.21, 3.6 and 3.7. The defaults are those of 3.5; see [Versions of etcd-node](node-versions.md) for `--etcd-version`. A setting with several names accepts any of them, but not two different values.\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
-    let mut section: Option<Section> = None;
-    for flag in flags::of_ours() {
-        if section != Some(flag.section) {
-            section = Some(flag.section);
-            let title = flag.section.title();
-            write!(
-                text,
-                "\n## {title}\n\n| Flag | Default | Description | Support |\n|---|---|---|---|\n"
-            )
-            .expect("writing to a String cannot fail");
-        }
-        let default =
-            if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
-        let here = support(disposition::of(flag.name));
-        writeln!(text, "| `--{}` | {default} | {} | {here} |", flag.name, description(flag))
-            .expect("writing to a String cannot fail");
-    }
-    text.push_str("\n## Feature gates\n\nSet gates with `--feature-gates`, for example `--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=true`.\n\n| Gate | Default | Description | Support |\n|---|---|---|---|\n");
-    for gate in flags::GATES {
-        let (name, default) = (gate.name, gate.is_on_by_default());
-        let (description, here) = (gate_description(gate), support(disposition::of_gate(gate)));
-        writeln!(text, "| `{name}` | `{default}` | {description} | {here} |")
-            .expect("writing to a String cannot fail");
-    }
+    let row = |name: String, disposition| match disposition {
+        Disposition::Served => String::new(),
+        Disposition::NoEffect(reason) => format!("| `{name}` | no effect: {reason} |\n"),
+        Disposition::Refused(reason) => format!("| `{name}` | refused: {reason} |\n"),
+    };
+    let mut text = "# Flags of etcd-node\n\n`etcd-node` accepts every flag and feature gate of etcd 3.5.21, 3.6 and 3.7, and `etcd-node --help` describes them. The defaults are those of 3.5; see [Versions of etcd-node](node-versions.md) for `--etcd-version`. A setting with several names accepts any of them, but not two different values.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n\nAll flags work as in etcd, except those on this page. A flag with *no effect* is ignored, and the log gives the reason. A *refused* flag stops the start if it differs from its default.\n\n| Flag | Support |\n|---|---|\n".to_owned();
+    text.extend(
+        flags::of_ours().iter().map(|it| row(format!("--{}", it.name), disposition::of(it.name))),
+    );
+    text.push_str("\n## Feature gates\n\nSet gates with `--feature-gates`, for example `--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=true`.\n\n| Gate | Support |\n|---|---|\n");
+    text.extend(flags::GATES.iter().map(|it| row(it.name.to_owned(), disposition::of_gate(it))));
     text
 }
 
@@ -145,11 +122,11 @@ mod tests {
         let (help, page) = (help(), flags_page());
         for flag in flags::of_ours() {
             let row = page.lines().find(|line| line.starts_with(&format!("| `--{}` |", flag.name)));
-            let row = row.unwrap_or_else(|| panic!("no row of {}", flag.name));
-            if let Disposition::NoEffect(why) | Disposition::Refused(why) =
-                disposition::of(flag.name)
-            {
-                assert!(row.contains(why) && help.contains(why), "{}", flag.name);
+            match disposition::of(flag.name) {
+                Disposition::Served => assert_eq!(row, None),
+                Disposition::NoEffect(why) | Disposition::Refused(why) => {
+                    assert!(row.unwrap().contains(why) && help.contains(why), "{}", flag.name);
+                }
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Permission checks. The applier runs them for each logged request, and the API for requests that
 //! bypass the log. They match etcd 3.5.33 (docs/internals/etcd-behaviour.md, "Users and roles");
-//! docs/internals/decisions/0020-auth.md lists the checks that 3.5.1 lacks.
+//! docs/etcd-node/compatibility.md lists the checks that 3.5.1 lacks.
 
 use wire::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op::Request,
