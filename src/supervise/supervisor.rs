@@ -109,6 +109,7 @@ impl Supervisor {
             history: RestartHistory::default(),
             origin,
             journaled_end: recorded.ended_run,
+            follows_shutdown: false,
             live: Live::Idle,
             shim: None,
             stop_answers: Vec::new(),
@@ -188,6 +189,8 @@ struct Task {
     origin: Instant,
     /// The last run whose exit is already in the event log.
     journaled_end: u64,
+    /// Whether the node was stopped cleanly while no agent ran. Its next start is then not counted as a restart.
+    follows_shutdown: bool,
     live: Live,
     /// The shim, if it is a child of this process and must be reaped.
     shim: Option<Child>,
@@ -225,6 +228,7 @@ impl Task {
                     match self.live {
                         Live::Pausing { .. } => {
                             self.history.forget();
+                            self.follows_shutdown = false;
                             self.on_pause_over().await;
                         }
                         Live::Unknown { .. } => self.adopt().await,

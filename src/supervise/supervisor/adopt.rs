@@ -15,9 +15,10 @@ use crate::{
     child::Account,
     discover::{self, read_environment},
     error::SupervisorError,
+    exits::Cause,
     process::{FileStamp, ProcessId, ProcessWatch},
     record::{Record, RunRecord, ShimConfig},
-    state::Phase,
+    state::{EndSeen, Phase},
     supervisor::{Live, Task},
 };
 
@@ -45,7 +46,10 @@ impl Task {
             Record::Unreadable(reason) => return self.mark_unknown(reason),
         };
         match self.dir.exit(disk) {
-            Record::Known(exit) if exit.run >= run.run => return self.on_node_end(&exit),
+            Record::Known(exit) if exit.run >= run.run => {
+                self.follows_shutdown = EndSeen::of(&exit).cause == Cause::Stopped;
+                return self.on_node_end(&exit);
+            }
             Record::Known(_) | Record::Absent => {}
             Record::Unreadable(reason) if !Self::is_alive(&run.process) => {
                 return self.mark_unknown(reason);

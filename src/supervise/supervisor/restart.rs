@@ -33,7 +33,8 @@ impl Task {
             // The start that was being retried is no longer wanted.
             Ok(_) if !self.context.policy.is_desired(&self.node) => self.set_phase(Phase::Stopped),
             Ok(config) => {
-                self.publish.send_modify(|state| state.restarts += 1);
+                let is_counted = !std::mem::take(&mut self.follows_shutdown);
+                self.publish.send_modify(|state| state.restarts += u64::from(is_counted));
                 if let Err(error) = self.launch(config, guard).await {
                     tracing::warn!(node = self.node, "cannot restart the node: {error}");
                 }

@@ -82,6 +82,19 @@ fn a_node_killed_with_its_shim_comes_back_once() -> Result<()> {
         "the exit was not observed, so its cause is unknown: {back}"
     );
     assert_eq!(running_on(&managed, "n1")?, [pid_of(&back)?]);
+    // A shutdown stops the agent and the shim, and is no restart.
+    let node = pid_of(&back)?;
+    kill(super::agent_pid(&managed.status()?)?, Signal::SIGKILL)?;
+    let shim = parent_of(node)?;
+    kill(shim, Signal::SIGTERM)?;
+    wait::until_blocking(super::SOON, "the shim exits", || {
+        let stat = fs::read_to_string(format!("/proc/{shim}/stat")).unwrap_or_default();
+        ensure!(stat.is_empty() || stat.contains(") Z "), "{stat}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    apply(&managed)?;
+    let back = healthy_when(&managed, 0, |member| pid_of(member).is_ok_and(|pid| pid != node))?;
+    assert_eq!(back["restarts"], 1, "{back}");
     Ok(())
 }
 
