@@ -14,12 +14,14 @@ use crate::{
 
 /// Events kept.
 const EVENTS_MAX: usize = 500;
+/// Events of successful backups are dropped first, down to this number.
+const BACKUP_EVENTS_MIN: usize = 100;
 const HUNG_RESTART: &str = "restarting: it has not answered any host for `restart-hung-after`";
 
 /// A decision, action or observation in the event history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Consecutive, starting at 1. The oldest events are dropped.
+    /// Ascending, starting at 1. Dropped events leave gaps.
     pub number: u64,
     /// Wall time on the proposing agent, in milliseconds since 1970.
     pub at_ms: u64,
@@ -52,12 +54,20 @@ impl ControlState {
         self.entry_version = self.entry_version.max(envelope.version);
         let Some(event) = event else { return Ok(()) };
         if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
+            self.events.remove(self.first_to_drop());
         }
         self.event_number += 1;
         let (at_ms, requester) = (envelope.at_ms, envelope.requester.clone());
         self.events.push_back(Event { number: self.event_number, at_ms, requester, ..event });
         Ok(())
+    }
+
+    /// Regular backups would otherwise displace all other events within days.
+    fn first_to_drop(&self) -> usize {
+        let is_routine =
+            |it: &Event| it.kind == EventKind::Backup && it.outcome == EventOutcome::Done;
+        let has_spare = self.events.iter().filter(|it| is_routine(it)).count() > BACKUP_EVENTS_MIN;
+        self.events.iter().position(|it| !has_spare || is_routine(it)).unwrap_or(0)
     }
 
     fn event_of(&self, envelope: &Envelope) -> Option<Event> {
@@ -313,6 +323,22 @@ mod tests {
         }
         assert_eq!(state.events.len(), EVENTS_MAX);
         assert_eq!(state.events[0].number, 2);
+    }
+
+    #[test]
+    fn successful_backups_do_not_displace_other_events() {
+        let mut state = ControlState::default();
+        let routine =
+            Event { kind: EventKind::Backup, outcome: EventOutcome::Done, ..Event::default() };
+        let failed = Event { outcome: EventOutcome::Failed, ..routine.clone() };
+        state.events.push_back(failed.clone());
+        state.events.resize(EVENTS_MAX, routine);
+        for _ in BACKUP_EVENTS_MIN + 1..EVENTS_MAX {
+            apply(&mut state, 0, intent());
+        }
+        assert_eq!((state.events.len(), &state.events[0]), (EVENTS_MAX, &failed));
+        apply(&mut state, 0, intent());
+        assert_ne!(state.events[0], failed, "the newest backups stay");
     }
 
     #[test]
