@@ -137,14 +137,6 @@ impl HistoryReader {
                 );
                 Failure::new(REFUSED, text)
             }
-            (
-                ClusterError::Client(ClientError::Refused {
-                    code: Code::PermissionDenied,
-                    message,
-                    ..
-                }),
-                Some(_),
-            ) => Failure::new(REFUSED, format!("cannot read etcd's history: {message}")),
             _ => self.connection.failure(error, ""),
         }
     }

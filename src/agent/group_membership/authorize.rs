@@ -131,7 +131,7 @@ impl Caller {
         let call = path.rsplit('/').next().unwrap_or_default().to_lowercase();
         let role = self.role.map_or_else(|| "no role".to_owned(), |role| format!("role {role}"));
         Err(Status::permission_denied(format!(
-            "the certificate of {} has {role}, but {call} requires role {needed}. Create a \
+            "the certificate of {} has {role}, but the call `{call}` requires role {needed}. Create a \
              certificate with `etcd-manager pki issue`",
             self.name
         )))
@@ -383,7 +383,7 @@ mod tests {
         let refused = reader.may("/agentpb.Agent/Apply", &|_| Membership::Member).unwrap_err();
         let text = refused.message();
         assert!(
-            text.contains("CN=bob has role reader, but apply requires role operator"),
+            text.contains("CN=bob has role reader, but the call `apply` requires role operator"),
             "{text}"
         );
     }

@@ -144,17 +144,17 @@ fn consent(
     let plan = planning::with_review(plan, applied, loaded);
     let view = PlanView::parse(&plan.json);
     let risks = view.risks.into_iter().filter(|risk| risk.asks);
-    let mut dangers = Vec::from_iter(outdated(applied, loaded, view.rolled_back_to, ui));
+    let stale = outdated(applied, loaded, view.rolled_back_to, ui);
+    let mut dangers = Vec::from_iter(stale.clone());
     dangers.extend(risks.map(|risk| risk.text));
     if dangers.is_empty() {
         return Ok(false);
     }
     if has_plan {
-        ui.error(&plan.text);
-    }
-    if has_plan && !ui.can_ask() {
         // The plan ends with the risks.
-        require("Continue?", ui)?;
+        ui.error(&plan.text);
+        stale.iter().for_each(|danger| ui.error(&format!("This {danger}.")));
+        require(&format!("Continue in cluster {}?", loaded.spec.name), ui)?;
     } else {
         ask(&loaded.spec.name, &dangers, ui)?;
     }

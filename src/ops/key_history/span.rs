@@ -6,7 +6,7 @@ use crate::{
 };
 
 /// The advice for a compacted history.
-pub const IN_BACKUPS: &str = "If you have backups, `etcd-manager backup diff` searches them";
+pub const IN_BACKUPS: &str = "If you have backups, `etcd-manager backup diff` searches them; it needs --from if no agent takes them";
 
 /// The changes after revision `since`, up to and including `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

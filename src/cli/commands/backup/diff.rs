@@ -147,10 +147,13 @@ pub(crate) async fn diff(
         reporter.aside(&format!("No writes are recorded after revision {}.", until.revision));
     }
     let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
-    if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
-        reporter.aside(&format!(
+    since.note.iter().filter(|_| since.note != until.note).for_each(|note| reporter.aside(note));
+    match until.note.clone().or(unrecorded) {
+        Some(note) if arguments.until.is_none() => reporter.aside(&format!(
             "{note}. Run `etcd-manager backup create` to include the current state."
-        ));
+        )),
+        Some(note) => reporter.aside(&note),
+        None => {}
     }
     if !arguments.keys {
         reporter.step("Comparing keys".to_owned());

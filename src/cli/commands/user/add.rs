@@ -102,7 +102,7 @@ pub(super) async fn create(
     check_unused(name, &base.before.spec, &after.spec, &existing)?;
     let (issued, revoked) = certificates::recorded(&mut agent).await.unwrap_or_default();
     credentials.check(&revoked)?;
-    credentials.warn_of_missing_role(&issued, &revoked, ui);
+    credentials.warn_of_second_certificate(&issued, &revoked, ui);
     let exists = existing.users.iter().any(|user| user.name == name && user.exists);
     let had_password = credentials.has_password();
     if has_password && exists && !reset_password && !had_password {

@@ -151,20 +151,24 @@ impl<'a> Credentials<'a> {
         Err(Failure::new(REFUSED, text))
     }
 
-    /// Warns if an operator is about to get an application's certificate, because the existing one is
-    /// not on this machine.
-    pub(super) fn warn_of_missing_role(
+    /// Warns if the user is about to get a second certificate, because the existing one is not on this
+    /// machine.
+    pub(super) fn warn_of_second_certificate(
         &self,
         issued: &[IssuedCertificate],
         revoked: &[String],
         ui: &mut Ui,
     ) {
-        let name = self.name;
-        let mut valid = issued.iter().filter(|it| !revoked.contains(&it.serial));
-        if self.certificate().is_none()
-            && valid.any(|it| it.holder == name && it.role == HolderRole::Operator)
-        {
+        if self.pki.is_none() || self.certificate().is_some() {
+            return;
+        }
+        let (name, now_ms) = (self.name, base::unix_ms(self.environment.clock.wall()));
+        let own = issued.iter().filter(|it| it.holder == name && !revoked.contains(&it.serial));
+        let own = Vec::from_iter(own);
+        if own.iter().any(|it| it.role == HolderRole::Operator) {
             ui.warning(&format!("{name} has an operator's certificate that is not on this machine, and that has not been revoked. This command issues one for etcd only. For a new operator's certificate, run `etcd-manager pki issue {name} --renew --for operator`"));
+        } else if own.iter().any(|it| it.expires_ms > now_ms) {
+            ui.warning(&format!("{name} has a certificate that is not on this machine, so this command issues a second one. Both are valid until they expire, and `etcd-manager pki revoke {name}` revokes both"));
         }
     }
 

@@ -162,6 +162,16 @@ impl Connection {
     /// `effect` follows the cause, and is empty or starts with a space.
     pub(crate) fn failure(&self, error: &ClusterError, effect: &str) -> Failure {
         let (cause, option) = match error {
+            ClusterError::Client(ClientError::Refused {
+                code: Code::PermissionDenied,
+                message,
+                ..
+            }) if self.is_relayed() => {
+                return Failure::new(
+                    REFUSED,
+                    format!("cannot read from the cluster: {message}.{effect}"),
+                );
+            }
             _ if self.is_managed => (error.to_string(), ""),
             ClusterError::Client(error) => (describe(error), " --endpoints URLS"),
             _ => (error.to_string(), " --endpoints URLS"),

@@ -31,7 +31,6 @@ pub(super) fn range(
         };
         reporter.line(&format!("From {} to {}{filter}", since.describe(), until.describe()));
     }
-    since.note.iter().chain(&until.note).for_each(|note| reporter.aside(note));
 }
 
 pub(super) fn key(change: Change, key: &[u8], reporter: &mut dyn Reporter) {
