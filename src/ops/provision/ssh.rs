@@ -169,7 +169,7 @@ pub async fn prepare(
 ) -> Result<Prepared, Failure> {
     let Setup { spec, is_outside, files, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
-    let sessions = sessions(spec, user, reporter.can_ask())?;
+    let sessions = Box::pin(sessions_for(setup, user, reporter.can_ask())).await?;
     let mut uploads = transfer::read(spec, &options.copy, &*environment.disk, reporter)?;
     let mut digests = Digests::beside(&spec.source, &*environment.disk)?;
     let (programs, agents) =
@@ -248,6 +248,23 @@ fn check_new_hosts(hosts: &[Host<'_>], setup: Setup<'_>) -> Result<(), Failure> 
         return lost_cluster::refusal(setup.spec)?.map_or(Ok(()), Err);
     }
     Ok(())
+}
+
+/// Leaves out the hosts that were declared lost, unless they are to be set up.
+async fn sessions_for(
+    setup: Setup<'_>,
+    user: &str,
+    may_prompt: bool,
+) -> Result<Vec<Session>, Failure> {
+    let mut all = sessions(setup.spec, user, may_prompt)?;
+    if let Some(only) = setup.only
+        && let Some(mut agent) = crate::connect::find_agent(setup.spec, setup.agent_options).await
+        && let Ok(report) = crate::connect::status(&mut agent).await
+    {
+        let is_lost = |host: &str| report.hosts.iter().any(|it| it.lost && it.host == host);
+        all.retain(|it| it.host == only || !is_lost(&it.host));
+    }
+    Ok(all)
 }
 
 fn sessions(spec: &ClusterSpec, user: &str, may_prompt: bool) -> Result<Vec<Session>, Failure> {
