@@ -35,7 +35,10 @@ use control::{
     recovery::{Addresses, PREPARE_VERSION, REPAIR_VERSION, Recovery, RecoveryRequest},
 };
 
-use futures::{FutureExt as _, future::FusedFuture as _};
+use futures::{
+    FutureExt as _,
+    future::{FusedFuture as _, OptionFuture},
+};
 use spec::ClusterSpec;
 use tokio::time::Instant;
 use tonic::Status;
@@ -126,13 +129,12 @@ pub(crate) async fn evidence(
         refused = admitted.err().map(|error| error.to_string()).unwrap_or_default();
     }
     let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
-    let auth = match request.restores {
-        true => backups::auth_state(cluster, &observation).await,
-        false => None,
-    };
+    let auth = request.restores.then(|| backups::auth_state(cluster, &observation));
+    let auth = OptionFuture::from(auth).await.flatten();
     Ok(EvidenceResponse {
         auth_enabled: auth.map(|auth| auth.enabled),
         auth_revision: auth.and_then(|auth| auth.revision),
+        epoch_recipe: cluster.control.state().epoch_recipe().unwrap_or_default().to_owned(),
         text: view.text(),
         json,
         verdict: view.verdict.as_str().to_owned(),

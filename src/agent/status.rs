@@ -11,6 +11,7 @@ mod comparison;
 mod drain;
 mod evaluate;
 mod facts;
+mod full_disk;
 pub(crate) mod gather;
 mod legacy;
 mod manual_restore;
@@ -74,6 +75,9 @@ pub struct StatusReport {
     /// `recovery` or `restore` while one is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuilding: Option<String>,
+    /// Whether the new epoch has a quorum, while `rebuilding` waits for the other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rebuilt_serves: bool,
     /// The backups and defragmentations in progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<String>,

@@ -60,4 +60,4 @@ pub use state::{
     lineage::{NOT_ARCHIVED, Settled},
 };
 pub use storage::abandoned::AbandonedGroup;
-pub use trust::{ISSUED_MAX, TrustEntry, TrustRecord};
+pub use trust::{ISSUED_MAX, Offboarding, TrustEntry, TrustRecord};

@@ -15,6 +15,8 @@ const TRUST_VERSION: u32 = 13;
 const HOLDERS_VERSION: u32 = 15;
 /// The entry version that introduced the stored CA.
 const STORED_CA_VERSION: u32 = 16;
+/// The entry version that introduced [`Offboarding`].
+const OFFBOARDING_VERSION: u32 = 20;
 /// The most certificates that agents register, because every snapshot includes them.
 pub const ISSUED_MAX: usize = 10_000;
 /// The most names or serial numbers that one event lists.
@@ -44,6 +46,17 @@ pub enum TrustEntry {
     Registered { certificates: Vec<IssuedCertificate>, now_ms: u64 },
     /// Replaces the encrypted CA that is stored with the backups. Since version 16.
     CaStored { ca: EncryptedCa },
+    /// Records the start of an `offboard`, or with `None` its end. Since version 20.
+    Offboarding { run: Option<Offboarding> },
+}
+
+/// An unfinished `offboard`. Its progress is recorded only on the workstation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offboarding {
+    /// The person who leaves. `None` if only the secrets are replaced.
+    pub name: Option<String>,
+    /// The requester who started it.
+    pub by: String,
 }
 
 impl TrustEntry {
@@ -54,6 +67,7 @@ impl TrustEntry {
             | Self::RevocationsImported { .. }
             | Self::Registered { .. } => HOLDERS_VERSION,
             Self::CaStored { .. } => STORED_CA_VERSION,
+            Self::Offboarding { .. } => OFFBOARDING_VERSION,
         }
     }
 
@@ -70,6 +84,8 @@ impl TrustEntry {
                 format!("imported revocations from {host}: {}", listed(serials.iter()))
             }
             Self::CaStored { ca } => format!("stored the encrypted CA {}", ca.fingerprint),
+            Self::Offboarding { run: Some(_) } => "started to replace every secret".to_owned(),
+            Self::Offboarding { run: None } => "finished replacing every secret".to_owned(),
             Self::Registered { certificates, .. } => {
                 let holders = certificates.iter().map(|it| &it.holder);
                 format!("registered certificates of {}", listed(holders))
@@ -99,6 +115,9 @@ pub struct TrustRecord {
     /// The CA for the rebuild kit. Since version 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<EncryptedCa>,
+    /// Since version 20.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offboarding: Option<Offboarding>,
 }
 
 impl TrustRecord {
@@ -113,6 +132,7 @@ impl TrustRecord {
             && self.revoked.is_empty()
             && self.issued.is_empty()
             && self.ca.is_none()
+            && self.offboarding.is_none()
     }
 
     pub(crate) fn apply(&mut self, entry: &TrustEntry) {
@@ -136,6 +156,7 @@ impl TrustRecord {
                 self.issued.extend(certificates.iter().map(|it| (it.serial.clone(), it.clone())));
             }
             TrustEntry::CaStored { ca } => self.ca = Some(ca.clone()),
+            TrustEntry::Offboarding { run } => self.offboarding.clone_from(run),
             TrustEntry::Revoked { serial } => {
                 self.revoked.insert(serial.clone());
             }

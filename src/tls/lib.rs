@@ -39,6 +39,7 @@ mod server;
 mod settings;
 #[cfg(test)]
 mod tests;
+pub mod token_key;
 mod verify;
 
 pub use self::{

@@ -3,7 +3,7 @@
 #
 # Usage, as root: disasters.sh SCENARIO PROGRAMS ETCD [WEED]
 #
-# SCENARIO is smoke, guide, stock, joined, variations, refusals, staging, second_operator or second_operator_adopted.
+# SCENARIO is smoke, guide, stock, joined, variations, refusals, staging, token_key, second_operator or second_operator_adopted.
 # PROGRAMS is the directory of our three programs, and ETCD that of a
 # stock etcd and etcdctl. WEED is the SeaweedFS binary, which the scenarios with a bucket need.
 set -u
@@ -202,6 +202,7 @@ start_offboarding() {
     advised 6; mentions '--done clients'
     cp "$work/output" "$work/stop"
     expect 0 status --output json; mentions offboarding-unfinished
+    on 1 etcd-manager status >"$work/output"; mentions offboarding-unfinished
     cp "$work/stop" "$work/output"
 }
 # The applications get their new files, and their old ones are kept as `old-NAME`.
@@ -242,6 +243,27 @@ smoke() {
     cp "$home/$new_key" "$safe/offline.key"; replace_workstation
     expect 0 init prod "${from_nas[@]}"
     hosts_lack_secrets 1
+}
+
+token_key() {
+    local at key=/etc/etcd-manager/jwt.key public=/etc/etcd-manager/jwt.pub
+    start 1 2 3
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3 --auth
+    printf '\n[defaults.flags]\nauth-token = "jwt,priv-key=%s,pub-key=%s,sign-method=ES256"\n' $key $public >>"$home/cluster.toml"
+    openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out "$home/jwt.key"
+    openssl pkey -in "$home/jwt.key" -pubout -out "$home/jwt.pub"
+    expect 0 apply --ssh root --copy jwt.key --copy jwt.pub
+    add_applications
+    local before; before=$(pids 1 2 3)
+    expect 6 offboard --yes
+    advised 6; mentions 'JWT key was replaced'
+    for at in 1 2 3; do
+        [ "$(on $at cat $key)" = "$(cat "$home"/pki/jwt-*/priv-key)" ] || failed "host $at lacks the new key"
+    done
+    [ "$(pids 1 2 3)" != "$before" ] || failed "the members still use the old key"
+    hand_out; advised 0
+    serves 1 2 3
+    on 1 etcd-manager status >"$work/output"; ! grep offboarding-unfinished "$work/output" || failed "the warning has outlasted the run"
 }
 
 lost_workstation() {

@@ -1,11 +1,11 @@
 //! Registers the certificates of users and applications in the control log.
 
 use base::certificates::IssuedCertificate;
-use control::{Entry, ISSUED_MAX, TrustEntry};
+use control::{Entry, ISSUED_MAX, Offboarding, TrustEntry};
 use spec::accounts::is_holder_name;
 use tls::issuer;
 use tonic::Status;
-use wire::agentpb::{CertificatesRequest, CertificatesResponse};
+use wire::agentpb::{CertificatesRequest, CertificatesResponse, OffboardingNotice};
 
 use crate::{
     certificate_dirs, cluster::AgentContext, group_membership::catch_up::catch_up,
@@ -30,6 +30,9 @@ pub(super) async fn exchange(
     let Some(spec) = cluster.spec().map_err(precondition)? else {
         return Err(precondition("the agent has no cluster yet"));
     };
+    if let Some(notice) = &request.offboarding {
+        record_offboarding(cluster, requester, notice).await?;
+    }
     let mut state = cluster.control.state();
     let now_ms = cluster.now_ms();
     let bundle = certificate_dirs::bundle(cluster, &spec);
@@ -71,6 +74,22 @@ pub(super) async fn exchange(
         revoked: revoked.into_iter().collect(),
         ..CertificatesResponse::default()
     })
+}
+
+async fn record_offboarding(
+    cluster: &AgentContext,
+    requester: &str,
+    notice: &OffboardingNotice,
+) -> Result<(), Status> {
+    let name = Some(notice.name.clone()).filter(|it| !it.is_empty());
+    name.as_deref().map_or(Ok(()), check_holder)?;
+    let run = (!notice.is_finished).then(|| Offboarding { name, by: requester.to_owned() });
+    let recorded = cluster.control.state().trust.offboarding.clone();
+    if recorded.as_ref().map(|it| &it.name) != run.as_ref().map(|it| &it.name) {
+        let entry = Entry::Trust(TrustEntry::Offboarding { run });
+        cluster.control.commit_for(requester, None, entry).await.map_err(precondition)?;
+    }
+    Ok(())
 }
 
 pub(super) fn check_serial(serial: &str) -> Result<(), Status> {

@@ -116,7 +116,10 @@ fn find_warnings(
     found.extend(warnings::unfinished_url_change(plan).filter(|_| state.goal.is_none()));
     found.extend(space_warnings(&report.members, spec.space.auto, state.drain.as_ref()));
     found.extend(state.drain.as_ref().and_then(|it| drain::overdue(it, now_ms)));
+    found.extend(state.trust.offboarding.as_ref().map(warnings::offboarding));
     mark_full_quota(report);
+    report.rebuilt_serves = report.quorum.tolerance >= 0
+        && state.recovery.as_ref().is_some_and(|it| it.phase == control::recovery::Phase::Opened);
     // The other agents may refuse a removed one, which says nothing about the cluster.
     if report.removed && report.quorum.tolerance < 0 {
         report.quorum = QuorumReport { voters: 0, healthy: 0, tolerance: 0 };
@@ -145,6 +148,7 @@ fn frame(facts: &StatusFacts) -> StatusReport {
             .recovery
             .as_ref()
             .map(|it| if it.request.restores() { "restore" } else { "recovery" }.to_owned()),
+        rebuilt_serves: false,
         last: state.settled.as_ref().map(|settled| LastRequest {
             goal: settled.goal.kind(),
             outcome: settled.outcome.into(),

@@ -141,6 +141,7 @@ pub fn report() -> StatusReport {
         converged: false,
         goal: None,
         rebuilding: None,
+        rebuilt_serves: false,
         maintenance: Vec::new(),
         last: Some(LastRequest {
             goal: spec::GoalKind::Converge,

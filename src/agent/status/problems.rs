@@ -7,10 +7,10 @@ use host::{
     problem::{Area, Problem, ProblemCode, Remedy, Severity, Subject},
     reports_full_quota,
 };
-use spec::host_and_port;
+use spec::{GoalKind, host_and_port};
 
 use crate::status::{
-    HostReport, StatusReport, client_certificates::ClientCertificateReport, legacy,
+    HostReport, StatusReport, client_certificates::ClientCertificateReport, full_disk, legacy,
 };
 use supervise::Cause;
 
@@ -39,9 +39,36 @@ impl StatusReport {
     /// the first step of a plan stands for the others, which follow from it.
     #[must_use]
     pub fn shown_problems(&self) -> Vec<Problem> {
+        Self::shortened(self.problems())
+    }
+
+    /// The same, but with one problem for a host that lacks disk space.
+    #[must_use]
+    pub fn main_problems(&self) -> Vec<Problem> {
+        let mut all = self.problems();
+        full_disk::merge(&mut all, |node| host_of(self.members.iter().find(|it| it.name == node)?));
+        Self::shortened(all)
+    }
+
+    /// Whether a running `apply` is adding this member. It has no vote yet, and has not failed.
+    #[must_use]
+    pub fn is_adding(&self, member: &MemberReport) -> bool {
+        self.goal == Some(GoalKind::Converge)
+            && member.non_voting
+            && member.restarts == 0
+            && matches!(
+                member.state,
+                MemberState::Unknown
+                    | MemberState::Stopped
+                    | MemberState::Starting
+                    | MemberState::Running
+            )
+    }
+
+    fn shortened(all: Vec<Problem>) -> Vec<Problem> {
         let mut shown: Vec<Problem> = Vec::new();
         let (steps, rest): (Vec<_>, Vec<_>) =
-            self.problems().into_iter().partition(|it| it.code == ProblemCode::ChangePending);
+            all.into_iter().partition(|it| it.code == ProblemCode::ChangePending);
         for problem in rest.into_iter().filter(|it| it.code.area() != Area::Quorum) {
             match shown.iter_mut().find_map(|known| Some((joined(known, &problem)?, known))) {
                 Some((text, known)) => known.text = text,
@@ -66,14 +93,15 @@ impl StatusReport {
         self.client_certificates = all;
     }
 
-    /// Adds a problem that only the workstation knows.
+    /// Adds a problem that the workstation knows better than the agents.
     pub fn add_problem(&mut self, problem: Problem) {
-        self.replace_problems(|_| false, vec![problem]);
+        let code = problem.code.clone();
+        self.replace_problems(|it| *it == code, vec![problem]);
     }
 
     pub(super) fn replace_problems(
         &mut self,
-        is_replaced: fn(&ProblemCode) -> bool,
+        is_replaced: impl Fn(&ProblemCode) -> bool,
         new: Vec<Problem>,
     ) {
         if let Some(problems) = &mut self.problems {
@@ -200,7 +228,7 @@ fn of_member(
         findings.iter().any(|it| it.subject == subject && it.code.area() == Area::Members);
     // The problem about the quota covers the members that only reject writes.
     let is_well = member.is_healthy() || member.pid.is_some() && reports_full_quota(&member.errors);
-    if is_well && !is_diagnosed {
+    if (is_well || report.is_adding(member)) && !is_diagnosed {
         return None;
     }
     findings.retain(|it| it.subject != subject || it.code != ProblemCode::MemberRestarted);

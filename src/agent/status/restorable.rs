@@ -1,5 +1,7 @@
 //! The part of `status` about the states that can be restored. Pure.
 
+use std::collections::BTreeMap;
+
 use backup::{BackupId, Catalog};
 use control::BackupRecord;
 use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy};
@@ -48,13 +50,18 @@ pub(crate) fn add_restorable(
         _ => {}
     }
     let Some(latest) = latest else { return warnings.into_iter().map(damaged).collect() };
+    let mut damaged_in: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for source in catalog.sources() {
         let copy = source.inventory.backups.iter().find(|backup| backup.id == latest);
         let damage = copy.and_then(|copy| copy.manifest.as_ref().err().or(copy.fault.as_ref()));
-        let location = source.store.dir().display();
-        warnings
-            .extend(damage.map(|why| format!("the last backup is damaged in {location}: {why}")));
+        if let Some(why) = damage {
+            let location = source.store.dir().display().to_string();
+            damaged_in.entry(why.clone()).or_default().push(location);
+        }
     }
+    warnings.extend(damaged_in.iter().map(|(why, locations)| {
+        format!("the last backup is damaged in {}: {why}", locations.join(", "))
+    }));
     if is_complete && catalog.routes().iter().all(|route| route.manifest.id != latest) {
         report.verified.take_if(|verified| Some(&*verified) == report.id.as_ref());
         report.verification_level.take_if(|_| report.verified.is_none());

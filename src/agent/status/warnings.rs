@@ -104,6 +104,16 @@ pub fn warnings_from_api(members: &[MemberReport]) -> Vec<Problem> {
     space_warnings(members, false, None).into_iter().chain(each).chain(unsound(members)).collect()
 }
 
+pub(super) fn offboarding(run: &control::Offboarding) -> Problem {
+    let whose = run.name.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
+    let text = format!("the offboarding{whose} is unfinished, so old secrets may still work");
+    let remedy = format!(
+        "ask {} to finish it, in the directory where it was started. If that is lost, run `etcd-manager offboard` from the start",
+        run.by
+    );
+    Problem::of_cluster(ProblemCode::OffboardingUnfinished, text).advising(remedy)
+}
+
 /// Warns about members that can become inconsistent after a crash.
 fn unsound(members: &[MemberReport]) -> Option<Problem> {
     let unsound: Vec<String> = members

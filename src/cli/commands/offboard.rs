@@ -5,6 +5,7 @@ mod job;
 mod keys;
 mod people;
 mod stops;
+mod token_key;
 
 use std::path::PathBuf;
 
@@ -117,6 +118,11 @@ async fn begin(job: &mut Job<'_>, record: &Offboarding) -> Result<(), Failure> {
     if record.stage <= Stage::Retire {
         Box::pin(people::remove(job)).await?;
     }
+    if record.stage != Stage::Finished
+        && let Err(Failure { text, .. }) = Box::pin(job.announce(false)).await
+    {
+        job.ui.note(&format!("`status` warns of this run only in this directory: {text}"));
+    }
     Ok(())
 }
 
@@ -134,7 +140,10 @@ async fn advance(job: &mut Job<'_>, record: &mut Offboarding) -> Result<(), Fail
                 Box::pin(keys::replace(job, record)).await?;
                 people::note_old(job, record)?;
             }
-            Stage::ReplaceStoreCredentials => Box::pin(keys::replace_credentials(job)).await?,
+            Stage::ReplaceStoreCredentials => {
+                Box::pin(token_key::replace(job, record)).await?;
+                Box::pin(keys::replace_credentials(job)).await?;
+            }
             Stage::Reissue => Box::pin(people::reissue(job, record)).await?,
             Stage::AwaitClients => return Err(Box::pin(stops::clients(job, record)).await?),
             Stage::Retire if !people::missing(job, record)?.is_empty() => next = Stage::Reissue,
@@ -144,7 +153,10 @@ async fn advance(job: &mut Job<'_>, record: &mut Offboarding) -> Result<(), Fail
                 Box::pin(keys::back_up(job)).await?;
             }
             Stage::Drill => Box::pin(keys::drill(job, record)).await?,
-            Stage::Finished => return record.save(&pki, disk),
+            Stage::Finished => {
+                Box::pin(job.announce(true)).await?;
+                return record.save(&pki, disk);
+            }
         }
         record.stage = next;
         if next != Stage::Finished {

@@ -134,7 +134,7 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> He
     // The operation comes from the events, which can be seconds ahead of the status.
     let kind =
         operation.map(|it| it.kind.as_str()).filter(|it| ["recovery", "restore"].contains(it));
-    if let Some(kind) = kind.or(report.rebuilding.as_deref()) {
+    if let Some(kind) = kind.or(report.rebuilding.as_deref()).filter(|_| !report.rebuilt_serves) {
         return answer(Level::Warning, "NOT SERVING", format!("a {kind} is restarting all nodes"));
     }
     let text = match tolerance {
@@ -143,9 +143,11 @@ pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> He
         0 => format!("{voters}, survives no failure"),
         more => format!("{voters}, survives {}", counted(more, "failure")),
     };
-    let is_degraded = members.iter().any(|member| !member.is_healthy())
-        || quorum.healthy < quorum.voters
-        || report.problems().iter().any(host::problem::Problem::is_failure);
+    let is_degraded =
+        members.iter().any(|member| !member.is_healthy() && !report.is_adding(member))
+            || quorum.healthy < quorum.voters
+            || report.rebuilding.is_some()
+            || report.problems().iter().any(host::problem::Problem::is_failure);
     if is_degraded {
         answer(Level::Warning, "DEGRADED", text)
     } else {
@@ -289,7 +291,7 @@ pub(crate) fn needing_attention(
     report: &StatusReport,
 ) -> impl Iterator<Item = host::problem::Problem> {
     report
-        .shown_problems()
+        .main_problems()
         .into_iter()
         .filter(|it| it.severity > Severity::Note || report.goal.is_none())
 }

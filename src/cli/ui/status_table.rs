@@ -116,7 +116,7 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
         lines.push(format!("the last change was rolled back: {}", last.reason));
     }
     lines.extend(report.unconfirmed_restarts.iter().map(unconfirmed_line));
-    lines.extend(report.backup.iter().flat_map(|it| backup_lines(it, report.lacks_leader_agent())));
+    lines.extend(report.backup.iter().flat_map(|it| backup_lines(it, report)));
     lines.extend(report.builds.clone());
     for line in lines {
         page.paragraph(&line, Tone::Plain);
@@ -124,7 +124,7 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
 }
 
 fn add_problems(page: &mut Page, report: &StatusReport, view: &StatusView) {
-    let all = if view.is_wide { report.problems() } else { report.shown_problems() };
+    let all = if view.is_wide { report.problems() } else { report.main_problems() };
     let (mut notes, problems): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|it| it.severity == Severity::Note);
     if view.is_wide {
@@ -310,7 +310,7 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
     let quorum = report.quorum;
     let survives = match quorum.tolerance {
         ..0 => report.no_quorum_label().to_owned(),
-        _ if report.rebuilding.is_some() => "NOT SERVING".to_owned(),
+        _ if report.rebuilding.is_some() && !report.rebuilt_serves => "NOT SERVING".to_owned(),
         _ if is_quota_full(report) => "NO WRITES (space quota full)".to_owned(),
         0 if report.unknown_voters() > 0 => "may survive no failure".to_owned(),
         0 => "survives no further failure".to_owned(),
@@ -343,12 +343,16 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
 }
 
 /// The lines about backups and uploads. The backup's ID includes its time.
-fn backup_lines(backup: &BackupReport, lacks_leader: bool) -> Vec<String> {
+fn backup_lines(backup: &BackupReport, report: &StatusReport) -> Vec<String> {
+    let lacks_leader = report.lacks_leader_agent();
     let Some(id) = &backup.id else { return Vec::new() };
     let level = backup.verification_level.unwrap_or_default();
     let mut line = match &backup.verified {
         Some(verified) if verified == id => format!("last backup {id}, verified (level: {level})"),
         Some(verified) => format!("last backup {id}; last verified {verified} ({level})"),
+        None if report.has(&ProblemCode::BackupDamaged) => {
+            format!("last backup {id}; see the damage below")
+        }
         None => format!("last backup {id}, not verified"),
     };
     if let Some(at_ms) = backup.recorded_ms {

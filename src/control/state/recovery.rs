@@ -25,6 +25,15 @@ const PAST_MAX: usize = 20;
 const TIMELINE_MAX: usize = 300;
 
 impl ControlState {
+    /// The recipe of the restore that created the present epoch, if one did.
+    #[must_use]
+    pub fn epoch_recipe(&self) -> Option<&str> {
+        let last = self.recoveries.iter().rfind(|it| it.phase == Phase::Closed)?;
+        let chosen = last.chosen.as_ref().filter(|it| !it.is_adopted)?;
+        let file = last.request.snapshot.as_ref().filter(|it| it.restores)?;
+        (chosen.choice.lineage.epoch == self.lineage()?.epoch).then_some(&file.recipe)
+    }
+
     /// Returns the recovery with this number, whether in progress or finished.
     #[must_use]
     pub fn recovery_of(&self, id: u64) -> Option<&Recovery> {

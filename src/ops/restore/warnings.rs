@@ -1,6 +1,6 @@
 //! Warns before a restore weakens access control.
 
-use backup::{Manifest, SnapshotFacts};
+use backup::{Catalog, Manifest, SnapshotFacts};
 use spec::{ClusterSpec, Lineage};
 use tonic::transport::Channel;
 use wire::agentpb::EvidenceResponse;
@@ -23,6 +23,8 @@ const UNREPORTED: &str = "warning: this restore may disable authentication or br
 pub(super) struct Access {
     enabled: Option<bool>,
     version: Option<AuthVersion>,
+    /// The version in the backup from which the cluster was last restored.
+    restored: Option<AuthVersion>,
 }
 
 /// Identifies a set of users and roles. Auth revisions are comparable only within one epoch of one cluster.
@@ -35,24 +37,43 @@ struct AuthVersion {
 
 impl Access {
     /// The cluster's access control, if the agent reports it.
-    fn of_cluster(found: &EvidenceResponse, lineage: Option<&Lineage>) -> Option<Self> {
+    fn of_cluster(
+        found: &EvidenceResponse,
+        lineage: Option<&Lineage>,
+        catalog: &Catalog,
+    ) -> Option<Self> {
         let version = lineage.zip(found.auth_revision).map(|(lineage, revision)| AuthVersion {
             uuid: lineage.uuid.to_string(),
             epoch: lineage.epoch.get(),
             revision,
         });
-        Some(Self { enabled: Some(found.auth_enabled?), version })
+        let recipe = serde_json::from_str::<agent::SnapshotRecipe>(&found.epoch_recipe).ok();
+        let restored = recipe.and_then(|recipe| {
+            let mut all = catalog.listed_backups().filter_map(|it| it.manifest.as_ref().ok());
+            let base = all.find(|it| it.id == recipe.backup && it.snapshot.sha256 == recipe.sha256);
+            Self::of_backup(base?).version
+        });
+        Some(Self { enabled: Some(found.auth_enabled?), version, restored })
+    }
+
+    /// Whether the users and roles are known to be those of `other`. A restore keeps the auth revision, and every change raises it.
+    fn has(&self, other: &AuthVersion) -> bool {
+        let is_inherited = self.restored.as_ref() == Some(other);
+        self.version
+            .as_ref()
+            .is_some_and(|own| own == other || is_inherited && own.revision == other.revision)
     }
 
     fn of_backup(manifest: &Manifest) -> Self {
         let Manifest { id, uuid, facts, .. } = manifest;
         let version =
             AuthVersion { uuid: uuid.clone(), epoch: id.epoch, revision: facts.auth_revision };
-        Self { enabled: facts.auth_enabled, version: Some(version) }
+        Self { enabled: facts.auth_enabled, version: Some(version), restored: None }
     }
 
     fn of_source(source: &RestoreSource<'_>) -> Self {
-        let of_file = |facts: &SnapshotFacts| Self { enabled: facts.auth_enabled, version: None };
+        let of_file =
+            |facts: &SnapshotFacts| Self { enabled: facts.auth_enabled, ..Self::default() };
         match source {
             RestoreSource::Backup(point) => Self::of_backup(point.manifest),
             RestoreSource::File { facts, .. } => of_file(facts),
@@ -85,7 +106,11 @@ pub(super) fn weaker_auth_than_cluster(
     lineage: Option<&Lineage>,
     cluster_backups: &ClusterBackups,
 ) -> Option<&'static str> {
-    let warning = weaker_auth(source, Access::of_cluster(found, lineage), cluster_backups);
+    let warning = weaker_auth(
+        source,
+        Access::of_cluster(found, lineage, &cluster_backups.catalog),
+        cluster_backups,
+    );
     warning.or_else(|| (found.serves && found.auth_enabled.is_none()).then_some(UNREPORTED))
 }
 
@@ -108,7 +133,7 @@ fn compare(current: &Access, restored: &Access) -> Option<&'static str> {
     match restored.enabled {
         Some(false) => Some(DISABLES),
         None => Some(MAY_DISABLE),
-        Some(true) if restored.version.is_some() && restored.version == current.version => None,
+        Some(true) if restored.version.as_ref().is_some_and(|it| current.has(it)) => None,
         Some(true) => Some(REVERTS),
     }
 }
@@ -174,7 +199,11 @@ mod tests {
     use super::*;
 
     fn access(enabled: Option<bool>, epoch: u64, revision: u64) -> Access {
-        Access { enabled, version: Some(AuthVersion { uuid: String::new(), epoch, revision }) }
+        Access {
+            enabled,
+            version: Some(AuthVersion { uuid: String::new(), epoch, revision }),
+            restored: None,
+        }
     }
 
     #[test]
@@ -186,8 +215,20 @@ mod tests {
         assert_eq!(warning(access(None, 2, 5)), Some(MAY_DISABLE));
         assert_eq!(warning(access(Some(true), 2, 4)), Some(REVERTS));
         assert_eq!(warning(access(Some(true), 1, 5)), Some(REVERTS));
-        let unknown = Access { enabled: Some(true), version: None };
+        let unknown = Access { enabled: Some(true), ..Access::default() };
         assert_eq!(compare(&unknown, &unknown), Some(REVERTS));
+    }
+
+    #[test]
+    fn accounts_that_have_not_changed_since_a_restore_are_those_of_its_source() {
+        let source = access(Some(true), 1, 5);
+        let at = |revision| Access {
+            restored: source.version.clone(),
+            ..access(Some(true), 2, revision)
+        };
+        assert_eq!(compare(&at(5), &source), None);
+        assert_eq!(compare(&at(6), &source), Some(REVERTS));
+        assert_eq!(compare(&at(6), &access(Some(true), 1, 6)), Some(REVERTS));
     }
 
     #[test]

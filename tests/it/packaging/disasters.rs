@@ -34,6 +34,11 @@ fn soak_a_rebuild_works_with_a_copied_ca_and_without_ssh() -> Result<()> {
 }
 
 #[test]
+fn soak_an_offboarding_replaces_the_jwt_key() -> Result<()> {
+    run_in_containers(SCRIPT, "token_key", "")
+}
+
+#[test]
 fn soak_refused_rebuilds_change_no_host() -> Result<()> {
     run_in_containers(SCRIPT, "refusals", "")
 }

@@ -183,6 +183,10 @@ fn stored_ca(message: &[u8]) -> Option<String> {
 /// A request with a field that is not described here is still recorded.
 fn certificates(message: &[u8]) -> Option<String> {
     let request: pb::CertificatesRequest = decode(message);
+    if let Some(notice) = &request.offboarding {
+        let step = if notice.is_finished { "finish" } else { "continue" };
+        return Some(format!("{step} an offboarding"));
+    }
     if !request.issued.is_empty() {
         let issued: Vec<serde_json::Value> =
             serde_json::from_str(&request.issued).unwrap_or_default();

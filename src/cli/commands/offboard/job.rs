@@ -15,7 +15,9 @@ use ops::{
 use pki::store::Store;
 use spec::Loaded;
 use tonic::transport::Channel;
-use wire::agentpb::{UsersRequest, agent_client::AgentClient};
+use wire::agentpb::{
+    CertificatesRequest, OffboardingNotice, UsersRequest, agent_client::AgentClient,
+};
 
 use super::Offboard;
 use crate::{
@@ -83,6 +85,16 @@ impl<'a> Job<'a> {
             serde_json::from_str(&answer.json).map_err(std::io::Error::from)?;
         let is_undeclared = |user: &UserRow| user.exists && user.login.is_none();
         Ok(list.users.into_iter().filter(is_undeclared).map(|user| user.name).collect())
+    }
+
+    /// Has the agents record the run, so that `status` warns of it on every machine.
+    pub(super) async fn announce(&self, is_finished: bool) -> Result<(), Failure> {
+        let name = self.arguments.name.clone().unwrap_or_default();
+        let offboarding = Some(OffboardingNotice { name, is_finished });
+        let request =
+            CertificatesRequest { issued: "[]".to_owned(), offboarding, ..Default::default() };
+        self.agent().await?.certificates(request).await?;
+        Ok(())
     }
 
     /// The options that select the cluster, unless they have their defaults.

@@ -14,9 +14,9 @@ use ops::{
     provision::enrol::tokens::shown,
     reporter::Reporter,
 };
-use spec::{ClusterSpec, NodeSpec, accounts::ROOT};
+use spec::{ClusterSpec, accounts::ROOT};
 
-use super::{Done, job::Job, keys::given_new_key};
+use super::{Done, job::Job, keys::given_new_key, token_key};
 use crate::{
     generation::is_managers,
     variables::{VARIABLES_FILE, client_urls},
@@ -129,6 +129,7 @@ pub(super) async fn clients(job: &Job<'_>, record: &Offboarding) -> Result<Failu
     tasks.extend(
         spec.password_files().into_iter().map(|(user, file)| password_task(&spec, user, file)),
     );
+    tasks.extend(token_key::task(job, record)?);
     tasks.extend(unmanaged_secrets(&spec, undeclared));
     Ok(stop(
         "The old and the new credentials both work now. Before the old ones are retired:",
@@ -170,11 +171,6 @@ fn unmanaged_secrets(spec: &ClusterSpec, mut undeclared: Vec<String>) -> Vec<Str
             "Replace the certificates of etcd and its clients, which come from your own CA."
                 .to_owned(),
         );
-    }
-    let has_jwt_key =
-        |it: &NodeSpec| it.flags.get("auth-token").is_some_and(|it| it.starts_with("jwt"));
-    if spec.nodes.iter().any(has_jwt_key) {
-        tasks.push("Replace the key files that `auth-token` names on every host, and run `etcd-manager restart --all`. That key can sign a login for any user.".to_owned());
     }
     if spec
         .backup
@@ -231,26 +227,32 @@ pub(super) fn resume(job: &Job<'_>, record: &Offboarding, is_held: bool) -> Stri
         _ => None,
     };
     words.extend(done.filter(|_| is_held).map(|step| format!("--done {step}")));
-    if let Some(spec) = job.spec().ok().map(|it| it.spec).filter(send::is_enabled) {
-        let new = record.key.as_ref().map(|(file, _)| given_new_key(job, record).unwrap_or(file));
-        let key = new.or(job.environment.offline_key.as_deref());
-        words.push(format!("--offline-key {}", key.map_or_else(|| "FILE".to_owned(), shown)));
-        if (Stage::AwaitKey..=Stage::ReplaceStoreCredentials).contains(&record.stage) {
-            let given = job
-                .arguments
-                .ssh
-                .as_deref()
-                .map(|user| format!("--ssh {}", base::shell::word(user)));
-            words.extend(
-                (!is_single_machine(&spec))
-                    .then(|| given.unwrap_or_else(|| ssh_user::option(&spec.name))),
-            );
-            let file =
-                job.arguments.credentials_file.as_deref().map_or_else(|| "FILE".to_owned(), shown);
-            words.extend(
-                needs_credentials(job, &spec).then(|| format!("--credentials-file {file}")),
-            );
+    let ssh = |spec: &ClusterSpec| {
+        let given = job.arguments.ssh.as_deref().map(base::shell::word);
+        given.map_or_else(|| ssh_user::option(&spec.name), |user| format!("--ssh {user}"))
+    };
+    match job.spec().ok().map(|it| it.spec) {
+        Some(spec) if send::is_enabled(&spec) => {
+            let new =
+                record.key.as_ref().map(|(file, _)| given_new_key(job, record).unwrap_or(file));
+            let key = new.or(job.environment.offline_key.as_deref());
+            words.push(format!("--offline-key {}", key.map_or_else(|| "FILE".to_owned(), shown)));
+            if (Stage::AwaitKey..=Stage::ReplaceStoreCredentials).contains(&record.stage) {
+                words.extend((!is_single_machine(&spec)).then(|| ssh(&spec)));
+                let file = job
+                    .arguments
+                    .credentials_file
+                    .as_deref()
+                    .map_or_else(|| "FILE".to_owned(), shown);
+                words.extend(
+                    needs_credentials(job, &spec).then(|| format!("--credentials-file {file}")),
+                );
+            }
         }
+        Some(spec) if token_key::needs_ssh(&spec) && record.stage < Stage::Reissue => {
+            words.push(ssh(&spec));
+        }
+        _ => {}
     }
     words.extend(job.ui.assumes_yes().then(|| "--yes".to_owned()));
     words.insert(0, record.command());

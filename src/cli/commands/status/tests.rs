@@ -58,6 +58,28 @@ fn a_degraded_changing_or_lagging_cluster_prolongs_a_wait() {
 }
 
 #[test]
+fn a_member_that_is_being_added_is_no_warning_until_it_fails() {
+    let adding = |goal, restarts| {
+        rating(|it| {
+            let new = host::unknown_member("n4");
+            it.members.push(MemberReport { non_voting: true, restarts, ..new });
+            it.goal = goal;
+        })
+    };
+    assert_eq!(adding(Some(spec::GoalKind::Converge), 0), (0, false));
+    assert_eq!(adding(Some(spec::GoalKind::Converge), 1), (1, false));
+    assert_eq!(adding(None, 0), (1, false));
+}
+
+#[test]
+fn a_restored_quorum_that_waits_for_a_host_is_no_outage() {
+    let serving = |it: &mut StatusReport| {
+        (it.rebuilding, it.rebuilt_serves) = (Some("restore".to_owned()), true);
+    };
+    assert_eq!(rating(serving), (1, false));
+}
+
+#[test]
 fn outages_and_wrong_data_are_critical() {
     assert_eq!(rating(|it| it.quorum.tolerance = -1), (2, false));
     assert_eq!(rating(|it| it.control_quorum_lost = true), (2, false));

@@ -56,8 +56,9 @@ impl Verdict {
         {
             problems.push("the cluster does not match its spec".to_owned());
         }
-        let is_down =
-            health.level == Level::Bad || report.awaits_restore || report.rebuilding.is_some();
+        let is_down = health.level == Level::Bad
+            || report.awaits_restore
+            || report.rebuilding.is_some() && !report.rebuilt_serves;
         let is_healthy = health.level == Level::Good && critical.is_none() && unsettled.is_empty();
         let state = if is_down || critical.is_some() {
             State::Critical

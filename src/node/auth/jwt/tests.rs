@@ -1,50 +1,17 @@
-//! Tests of every signing method and of invalid tokens. aws-lc generates the keys.
+//! Tests of every signing method and of invalid tokens.
 
-use aws_lc_rs::{
-    encoding::{AsDer, PublicKeyX509Der},
-    rsa::{KeyPair as RsaKeyPair, KeySize},
-    signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair},
-};
-use base64::engine::general_purpose::STANDARD;
 use disk::RealDisk;
+use tls::token_key::TokenKey;
 
 use super::*;
 
 const TTL: Duration = Duration::from_secs(300);
 const NOW: SystemTime = UNIX_EPOCH;
 
-fn pem(label: &str, der: &[u8]) -> Vec<u8> {
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
-        .into_bytes()
-}
-
 /// Generates the private and public key files for `method`.
 fn keys(method: Method) -> (Vec<u8>, Option<Vec<u8>>) {
-    let spki = |der: PublicKeyX509Der<'_>| Some(pem("PUBLIC KEY", der.as_ref()));
-    match method.name().get(..2) {
-        Some("HS") => (b"a secret\n".to_vec(), None),
-        Some("ES") => {
-            let algorithm = match method.name() {
-                "ES256" => &aws_lc_rs::signature::ECDSA_P256_SHA256_FIXED_SIGNING,
-                "ES384" => &aws_lc_rs::signature::ECDSA_P384_SHA384_FIXED_SIGNING,
-                _ => &aws_lc_rs::signature::ECDSA_P521_SHA512_FIXED_SIGNING,
-            };
-            let pair = EcdsaKeyPair::generate(algorithm).unwrap();
-            let private = pem("PRIVATE KEY", pair.to_pkcs8v1().unwrap().as_ref());
-            (private, spki(pair.public_key().as_der().unwrap()))
-        }
-        Some("Ed") => {
-            let pair = Ed25519KeyPair::generate().unwrap();
-            let private = pem("PRIVATE KEY", pair.to_pkcs8v1().unwrap().as_ref());
-            (private, spki(pair.public_key().as_der().unwrap()))
-        }
-        _ => {
-            let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
-            let der: aws_lc_rs::encoding::Pkcs8V1Der<'_> = pair.as_der().unwrap();
-            let private = pem("PRIVATE KEY", der.as_ref());
-            (private, spki(pair.public_key().as_der().unwrap()))
-        }
-    }
+    let TokenKey { private, public } = TokenKey::generate(method.name()).unwrap().unwrap();
+    (private.into_bytes(), (!method.name().starts_with("HS")).then(|| public.into_bytes()))
 }
 
 fn method(name: &str) -> Method {
