@@ -228,7 +228,6 @@ impl Task {
                     match self.live {
                         Live::Pausing { .. } => {
                             self.history.forget();
-                            self.follows_shutdown = false;
                             self.on_pause_over().await;
                         }
                         Live::Unknown { .. } => self.adopt().await,
@@ -257,6 +256,7 @@ impl Task {
         }
         let guard = self.context.start_lock.for_start().await;
         self.history.forget();
+        self.follows_shutdown = false;
         // A restart with the same settings does not remove the cause of a crash.
         let is_unchanged = matches!(phase, Phase::Stopped)
             && matches!(self.dir.run(&*self.context.disk), Record::Known(run) if run.launch.changes(&config.launch).is_empty());

@@ -39,6 +39,7 @@ fn no_field_is_documented_that_is_not_there() {
     let mut names = Vec::new();
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
+        rebuilt_serves: true,
         maintenance: vec![String::new()],
         problems: Some(report().problems()),
         next: advice::conclude(&report(), None),

@@ -108,7 +108,7 @@ pub(super) fn offboarding(run: &control::Offboarding) -> Problem {
     let whose = run.name.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
     let text = format!("the offboarding{whose} is unfinished, so old secrets may still work");
     let remedy = format!(
-        "ask {} to finish it, in the directory where it was started. If that is lost, run `etcd-manager offboard` from the start",
+        "ask {} to finish it in the same directory. If that is lost, run `etcd-manager offboard` from the start",
         run.by
     );
     Problem::of_cluster(ProblemCode::OffboardingUnfinished, text).advising(remedy)

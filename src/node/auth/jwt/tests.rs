@@ -97,7 +97,7 @@ fn forged(header: &str, claims: &str) -> String {
 
 #[test]
 fn wrong_algorithm_and_invalid_claims_are_rejected() {
-    let signer = jwt("HS256");
+    let signer = Jwt::new(method("HS256"), None, Some(b"a secret\n"), TTL).unwrap();
     let header = r#"{"alg":"HS256","typ":"JWT"}"#;
     let claims = r#"{"username":"ann","revision":7,"exp":100}"#;
     assert!(signer.verify(&forged(header, claims), NOW).is_some());
