@@ -43,6 +43,17 @@ struct SlotState {
     /// Counts attachments, so that closing a replaced connection does not affect its successor.
     generation: u64,
     queue: Option<mpsc::Sender<raftpb::Message>>,
+    /// The entries of the message that was queued last.
+    last: Option<EntryRange>,
+}
+
+/// The term of an append, and the first and the last index of its entries.
+type EntryRange = (u64, u64, u64);
+
+fn entry_range(message: &raftpb::Message) -> Option<EntryRange> {
+    let is_append = message.r#type() == raftpb::MessageType::MsgApp;
+    let (first, last) = (message.entries.first()?, message.entries.last()?);
+    is_append.then_some((message.term, first.index, last.index))
 }
 
 /// Why a slot rejected a message. The message is boxed because this is rare.
@@ -55,14 +66,22 @@ pub(crate) enum Refused {
 }
 
 impl Slot {
-    /// Queues a message for the attached connection.
+    /// Queues a message for the attached connection, unless it repeats the entries of the last one, and
+    /// that is still waiting. Raft repeats a probe after every heartbeat. With a megabyte each, the
+    /// copies would fill a slow link, and delay the answer that ends them.
     pub(crate) fn try_send(&self, message: raftpb::Message) -> Result<(), Refused> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         let Some(queue) = &state.queue else { return Err(Refused::Detached(Box::new(message))) };
+        let range = entry_range(&message);
+        if range.is_some() && range == state.last && queue.capacity() < queue.max_capacity() {
+            return Ok(());
+        }
         queue.try_send(message).map_err(|refused| match refused {
             TrySendError::Full(message) => Refused::Full(Box::new(message)),
             TrySendError::Closed(message) => Refused::Detached(Box::new(message)),
-        })
+        })?;
+        state.last = range;
+        Ok(())
     }
 
     /// Attaches a new connection and ends the previous one.
@@ -194,5 +213,28 @@ impl Drop for OutgoingStream {
             self.shared.events.report_unreachable(self.link.id);
         }
         tracing::info!(peer = %self.link.id, stream = self.kind.segment(), broken, "stream to the peer ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_append_is_dropped_only_while_its_original_waits() {
+        let slot = Slot::default();
+        let (_, mut queue) = slot.attach();
+        let mut send = |appends: &[(u64, u64)]| {
+            for &(term, index) in appends {
+                let entries = vec![raftpb::Entry { index, ..Default::default() }];
+                let r#type = raftpb::MessageType::MsgApp.into();
+                slot.try_send(raftpb::Message { r#type, term, entries, ..Default::default() })
+                    .unwrap();
+            }
+            std::iter::from_fn(|| queue.try_recv().ok()).count()
+        };
+        assert_eq!(send(&[(1, 5), (1, 5), (1, 5)]), 1);
+        assert_eq!(send(&[(1, 5)]), 1);
+        assert_eq!(send(&[(1, 5), (1, 6), (1, 5), (2, 5)]), 4);
     }
 }
