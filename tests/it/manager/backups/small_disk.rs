@@ -101,10 +101,10 @@ async fn a_brief_shortage_warns_and_deletes_nothing_r22() -> Result<()> {
     machine.await_problems(SOON, &[])?;
     ensure_safety!(machine.kept()? == 8, "a brief shortage deleted backups");
 
-    let before = verified(&machine.dir)?.len();
+    let before = verified(&machine.dir)?;
     let output = machine.apply(&format!("{LOCAL}max-local-bytes = '4MiB'"))?;
     wait::until_blocking(SOON, "the announced backups are deleted", || {
-        let deleted = before - verified(&machine.dir)?.len();
+        let (deleted, before) = (before.difference(&verified(&machine.dir)?).count(), before.len());
         ensure!(
             deleted > 0 && output.contains(&format!("{deleted} of the {before} ")),
             "{deleted}: {output}"
