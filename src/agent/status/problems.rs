@@ -224,6 +224,9 @@ fn of_member(
     findings: &mut Vec<Problem>,
 ) -> Option<Problem> {
     let subject = Subject::Node(member.name.clone());
+    if report.is_adding(member) {
+        findings.retain(|it| it.subject != subject || it.code != ProblemCode::MemberBusy);
+    }
     let is_diagnosed =
         findings.iter().any(|it| it.subject == subject && it.code.area() == Area::Members);
     // The problem about the quota covers the members that only reject writes.

@@ -345,7 +345,7 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
 /// The lines about backups and uploads. The backup's ID includes its time.
 fn backup_lines(backup: &BackupReport, report: &StatusReport) -> Vec<String> {
     let lacks_leader = report.lacks_leader_agent();
-    let Some(id) = &backup.id else { return Vec::new() };
+    let Some(id) = &backup.id else { return vec!["no backup yet".to_owned()] };
     let level = backup.verification_level.unwrap_or_default();
     let mut line = match &backup.verified {
         Some(verified) if verified == id => format!("last backup {id}, verified (level: {level})"),

@@ -177,7 +177,7 @@ impl Recovered {
         let spec = &self.loaded.spec;
         let moves = hosts_of(&self.stored).into_iter().zip(hosts_of(spec));
         let moves =
-            moves.map(|(old, new)| if old == new { new } else { format!("{old} -> {new}") });
+            moves.map(|(old, new)| if old == new { new } else { format!("{new} (was {old})") });
         let programs = spec.nodes.iter().map(|node| match &node.binary {
             Binary::InTree => "etcd-node".to_owned(),
             Binary::Path(path) => path.display().to_string(),
@@ -193,7 +193,7 @@ impl Recovered {
             ("spec revision", self.kit.spec_revision.to_string()),
             ("revocations", self.kit.revoked.len().to_string()),
             ("CA fingerprint", listed(self.fingerprint.clone())),
-            ("hosts", listed(moves)),
+            ("hosts", Vec::from_iter(moves).join(", ")),
             ("programs", listed(programs)),
             ("run as", listed([spec.user.clone().unwrap_or_else(|| "the agent's user".into())])),
             ("hooks", listed(hooks)),

@@ -83,7 +83,12 @@ pub(super) async fn ends(dirs: &BackupDirs) -> Result<Vec<(BackupId, Position)>,
 pub(super) async fn clear(dirs: &BackupDirs) {
     for store in &dirs.stores {
         let host = dirs.host.clone();
-        if let Err(why) = dirs.on(store, move |it| it.clear_deltas(&host)).await {
+        // The first backup creates the directory.
+        let clear = move |it: &Directory| match it.clear_deltas(&host) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        };
+        if let Err(why) = dirs.on(store, clear).await {
             tracing::info!("cannot remove unfinished deltas from {}: {why}", store.dir().display());
         }
     }

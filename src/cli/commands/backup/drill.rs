@@ -110,7 +110,7 @@ fn print(report: &DrillReport, ui: &mut Ui) {
             |level| format!("verified{by} (level: {level})"),
         );
         let age = humantime::format_duration(Duration::from_secs(restored.age_ms / 1000));
-        ui.line(&format!("backup    {backup}, keys: {backup_keys}, {verified}"));
+        ui.line(&format!("backup    {backup}, keys before any deltas: {backup_keys}, {verified}"));
         ui.line(&format!("restored  revision {revision} of {}, {age} old", time(restored.at_ms)));
     }
     if let Some(KitReport { written_ms, spec_revision, revocations, ca_fingerprint, .. }) =
