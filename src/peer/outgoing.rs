@@ -7,7 +7,10 @@
 use std::{
     convert::Infallible,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -36,24 +39,25 @@ const BATCH_BYTES: usize = 64 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Slot {
     state: Mutex<SlotState>,
+    /// Counts how often raft has gone back in the log. It then sends the later entries again, so the
+    /// appends that still wait are skipped. On a slow link, they would add up to many copies of the log.
+    rewinds: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct SlotState {
     /// Counts attachments, so that closing a replaced connection does not affect its successor.
     generation: u64,
-    queue: Option<mpsc::Sender<raftpb::Message>>,
-    /// The entries of the message that was queued last.
-    last: Option<EntryRange>,
+    queue: Option<mpsc::Sender<Queued>>,
+    /// The index at which the last append ended.
+    appended: u64,
 }
 
-/// The term of an append, and the first and the last index of its entries.
-type EntryRange = (u64, u64, u64);
-
-fn entry_range(message: &raftpb::Message) -> Option<EntryRange> {
-    let is_append = message.r#type() == raftpb::MessageType::MsgApp;
-    let (first, last) = (message.entries.first()?, message.entries.last()?);
-    is_append.then_some((message.term, first.index, last.index))
+#[derive(Debug)]
+struct Queued {
+    message: raftpb::Message,
+    /// For an append, the slot's number of rewinds when it was queued.
+    rewinds: Option<u64>,
 }
 
 /// Why a slot rejected a message. The message is boxed because this is rare.
@@ -66,26 +70,29 @@ pub(crate) enum Refused {
 }
 
 impl Slot {
-    /// Queues a message for the attached connection, unless it repeats the entries of the last one, and
-    /// that is still waiting. Raft repeats a probe after every heartbeat. With a megabyte each, the
-    /// copies would fill a slow link, and delay the answer that ends them.
+    /// Queues a message for the attached connection.
     pub(crate) fn try_send(&self, message: raftpb::Message) -> Result<(), Refused> {
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
         let Some(queue) = &state.queue else { return Err(Refused::Detached(Box::new(message))) };
-        let range = entry_range(&message);
-        if range.is_some() && range == state.last && queue.capacity() < queue.max_capacity() {
-            return Ok(());
-        }
-        queue.try_send(message).map_err(|refused| match refused {
-            TrySendError::Full(message) => Refused::Full(Box::new(message)),
-            TrySendError::Closed(message) => Refused::Detached(Box::new(message)),
-        })?;
-        state.last = range;
-        Ok(())
+        let rewinds = (message.r#type() == raftpb::MessageType::MsgApp).then(|| {
+            let end = message.index.saturating_add(wide(message.entries.len()));
+            if message.index < std::mem::replace(&mut state.appended, end) {
+                self.rewinds.fetch_add(1, Ordering::Relaxed);
+            }
+            self.rewinds.load(Ordering::Relaxed)
+        });
+        queue.try_send(Queued { message, rewinds }).map_err(|refused| match refused {
+            TrySendError::Full(it) => Refused::Full(Box::new(it.message)),
+            TrySendError::Closed(it) => Refused::Detached(Box::new(it.message)),
+        })
+    }
+
+    fn is_superseded(&self, queued: &Queued) -> bool {
+        queued.rewinds.is_some_and(|it| it < self.rewinds.load(Ordering::Relaxed))
     }
 
     /// Attaches a new connection and ends the previous one.
-    fn attach(&self) -> (u64, mpsc::Receiver<raftpb::Message>) {
+    fn attach(&self) -> (u64, mpsc::Receiver<Queued>) {
         let (sender, receiver) = mpsc::channel(PEER_QUEUE_MAX);
         let mut state = self.state.lock();
         state.generation += 1;
@@ -127,7 +134,7 @@ pub(crate) struct OutgoingStream {
     slot: Arc<Slot>,
     kind: StreamKind,
     generation: u64,
-    queue: mpsc::Receiver<raftpb::Message>,
+    queue: mpsc::Receiver<Queued>,
     encoder: Encoder,
     buffer: BytesMut,
     heartbeat: Interval,
@@ -168,7 +175,8 @@ impl OutgoingStream {
         }
         while self.buffer.len() < BATCH_BYTES {
             match self.queue.poll_recv(cx) {
-                Poll::Ready(Some(message)) => self.encoder.encode(&message, &mut self.buffer),
+                Poll::Ready(Some(queued)) if self.slot.is_superseded(&queued) => {}
+                Poll::Ready(Some(queued)) => self.encoder.encode(&queued.message, &mut self.buffer),
                 Poll::Ready(None) => return false,
                 Poll::Pending => break,
             }
@@ -218,23 +226,31 @@ impl Drop for OutgoingStream {
 
 #[cfg(test)]
 mod tests {
+    use raftpb::MessageType::{MsgApp, MsgHeartbeat};
+
     use super::*;
 
     #[test]
-    fn a_repeated_append_is_dropped_only_while_its_original_waits() {
+    fn only_the_appends_from_before_a_rewind_are_skipped() {
         let slot = Slot::default();
         let (_, mut queue) = slot.attach();
-        let mut send = |appends: &[(u64, u64)]| {
-            for &(term, index) in appends {
-                let entries = vec![raftpb::Entry { index, ..Default::default() }];
-                let r#type = raftpb::MessageType::MsgApp.into();
-                slot.try_send(raftpb::Message { r#type, term, entries, ..Default::default() })
+        let mut sent = |messages: &[(raftpb::MessageType, u64, usize)]| {
+            for &(kind, index, count) in messages {
+                let (r#type, entries) = (kind.into(), vec![raftpb::Entry::default(); count]);
+                slot.try_send(raftpb::Message { r#type, index, entries, ..Default::default() })
                     .unwrap();
             }
-            std::iter::from_fn(|| queue.try_recv().ok()).count()
+            let all = std::iter::from_fn(|| queue.try_recv().ok());
+            Vec::from_iter(all.filter(|it| !slot.is_superseded(it)).map(|it| it.message.index))
         };
-        assert_eq!(send(&[(1, 5), (1, 5), (1, 5)]), 1);
-        assert_eq!(send(&[(1, 5)]), 1);
-        assert_eq!(send(&[(1, 5), (1, 6), (1, 5), (2, 5)]), 4);
+        assert_eq!(
+            sent(&[(MsgApp, 4, 2), (MsgHeartbeat, 0, 0), (MsgApp, 6, 0), (MsgApp, 6, 1)]),
+            [4, 0, 6, 6]
+        );
+        assert_eq!(
+            sent(&[(MsgApp, 7, 1), (MsgHeartbeat, 0, 0), (MsgApp, 5, 1), (MsgApp, 6, 1)]),
+            [0, 5, 6]
+        );
+        assert_eq!(sent(&[(MsgApp, 2, 1), (MsgApp, 2, 1), (MsgApp, 2, 1)]), [2]);
     }
 }
