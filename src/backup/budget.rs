@@ -61,7 +61,10 @@ impl Budget {
     /// What older history leaves free. A burst of writes gets an early backup instead of more room.
     #[must_use]
     pub fn for_everything(&self) -> u64 {
-        self.for_work().max(self.for_verifying(self.replayed.min(2 * self.snapshot)))
+        let replayed = self.for_verifying(self.replayed.min(2 * self.snapshot));
+        // Other files count only once they have lasted. Without a margin for their growth in that
+        // time, a shortage and its warning would precede each deletion.
+        replayed.max(self.for_work() + self.gain_min())
     }
 
     /// What a copy of older history leaves free. The margin keeps it from being deleted again soon.

@@ -155,6 +155,23 @@ fn only_a_lasting_shortage_counts_r22() {
 }
 
 #[test]
+fn history_makes_room_before_slowly_growing_files_cause_a_shortage_r22() {
+    let (mut files, mut space) = (hourly(12, 700), LastingSpace::default());
+    let mut free = BUDGET.for_everything();
+    for now in (0..7200).step_by(10).map(Duration::from_secs) {
+        free -= MIB / 4;
+        let lasting = space.observe(now, free, files.stored_bytes(), BUDGET.for_everything());
+        let points = points(&files);
+        let gone = relieve(&BUDGET, lasting, &points);
+        let deleted = Vec::from_iter(gone.iter().flat_map(|(at, part)| points[*at].files(*part)));
+        files = files.without(|it| deleted.contains(&it));
+        free += total(&points, &gone);
+        assert!(free >= BUDGET.for_work(), "short of space after {now:?}");
+    }
+    assert_eq!(files.backups.len(), 8);
+}
+
+#[test]
 fn the_forecast_follows_the_rules_and_the_usual_rate_of_writes() {
     let forecast = |settings, deltas: &[_]| Forecast::new(&rules(settings), 100, deltas, 7 * HOUR);
     assert_eq!(forecast("", &[]), Forecast { backups: 38, bytes: 3800 });

@@ -81,14 +81,14 @@ fn backups_fit(server: Kind, has_bucket: bool) -> Result<()> {
         );
         Ok(())
     })?;
-    let (kept, events) = (verified(&dirs[0])?, hosts.succeed(&["events"])?);
-    let deleted = Vec::from_iter(planted.iter().filter(|it| !kept.contains(*it)));
-    ensure!(deleted.len() > 25 && kept.contains(&planted[0]), "{kept:?}");
-    ensure!(deleted.iter().any(|it| events.contains(*it)), "{events}");
     if s3.is_some() {
         let listed = hosts.succeed(&["backup", "list"])?;
         ensure_safety!(planted.iter().all(|it| listed.contains(it)), "backups were lost: {listed}");
     }
+    let (kept, events) = (verified(&dirs[0])?, hosts.succeed(&["events"])?);
+    let deleted = Vec::from_iter(planted.iter().filter(|it| !kept.contains(*it)));
+    ensure!(deleted.len() > 25 && kept.contains(&planted[0]), "{kept:?}");
+    ensure!(deleted.iter().any(|it| events.contains(*it)), "{events}");
     restore_and_recover(&mut hosts, &planted[0])
 }
 

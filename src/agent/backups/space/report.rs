@@ -45,9 +45,9 @@ pub(super) fn assess(
         for_retention(rules.fit_disk, limit.map(|it| it / count))
     };
     let (code, text) = if *free < budget.for_work() {
-        let [free, work, own] = [*free, budget.for_work(), *own].map(shown_bytes);
+        let [free, missing, own] = [*free, budget.for_work() - free, *own].map(shown_bytes);
         let text = format!(
-            "the disk of {path} has {free} free, but the next backup or a restore may need {work}. Backups and deltas take {own}"
+            "the disk of {path} has {free} free, which is {missing} less than the next backup or a restore may need. Backups and deltas take {own}"
         );
         (ProblemCode::BackupSpaceLow, text)
     } else if needed <= room {
