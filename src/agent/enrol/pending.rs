@@ -64,7 +64,10 @@ impl Pending {
                  the workstation, and `etcd-manager join` here with the new token"
             );
         }
-        format!("{waiting}. Run `etcd-manager apply` on the workstation before {expiry}")
+        format!(
+            "{waiting}. Before {expiry}, run `etcd-manager apply` on the workstation, or the \
+             `member add`, `member move` or `restore` that this host is for"
+        )
     }
 
     pub(crate) fn ca_file(&self) -> PathBuf {

@@ -50,18 +50,20 @@ pub(crate) async fn run(
     ledger.save_token(&*environment.disk, &token)?;
     ui.line(&token.text());
     let host = &token.host;
+    let next = if is_member {
+        "run `etcd-manager apply` here".to_owned()
+    } else {
+        format!(
+            "add it to the spec here with `etcd-manager member add NAME --host {host}`, or with \
+             `member move` to replace a host"
+        )
+    };
     ui.error(&format!(
         "This token for {host} is valid until {}, and is saved in {}.\nPass it to `etcd-manager \
-         join` on that host, then run `etcd-manager apply` here.",
+         join` on that host, then {next}.",
         tls::shown_time(token.expires_at()),
         shown(&ledger.token_file(host))
     ));
-    if !is_member {
-        ui.note(&format!(
-            "{host} is not in the spec yet; after `join`, run `etcd-manager member add NAME \
-             --host {host}`, or `member move` to replace a host"
-        ));
-    }
     Ok(Outcome::Done)
 }
 

@@ -6,7 +6,7 @@ pub mod ledger;
 mod revoked;
 pub mod tokens;
 
-pub(crate) use self::tokens::token_for;
+pub(crate) use self::{complete::check_joined, tokens::token_for};
 pub use self::{
     complete::{complete, waiting},
     tokens::{check_can_enrol, invite},

@@ -96,7 +96,7 @@ impl PendingRebuild {
 pub fn check_none(spec: &ClusterSpec, disk: &dyn Disk) -> Result<(), Failure> {
     let Some(pending) = PendingRebuild::find(spec, disk)? else { return Ok(()) };
     let text = format!(
-        "cluster {} is waiting to be rebuilt from {}, so the spec was not applied. Run `etcd-manager restore --ssh USER --offline-key FILE` to finish the rebuild. To abandon it, delete {}",
+        "cluster {} is waiting to be rebuilt from {}, so the spec was not applied. Run `etcd-manager restore --ssh USER --offline-key FILE` to finish the rebuild, without --ssh if the hosts have joined with tokens. To abandon it, delete {}",
         spec.name,
         pending.from.display(),
         shown(&pending.file())

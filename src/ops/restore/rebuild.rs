@@ -178,7 +178,7 @@ impl Rebuild<'_> {
         if let Some(last) = backups.catalog.last_recorded() {
             let time = humantime::format_rfc3339_seconds(last.taken());
             reporter.error(&format!(
-                "The backups end at {time}. All changes after the selected state will be missing, including an unknown number that were never uploaded."
+                "The backups have no change after {time}. Any changes after the selected state will be missing, including an unknown number that were never uploaded."
             ));
         }
         reporter.error("The old cluster does not answer this machine, which does not prove that it has stopped. If it runs again, two clusters accept writes.");

@@ -21,6 +21,7 @@ use crate::{
     connect,
     outcome::{Failure, REFUSED},
     provision::{
+        enrol,
         pending_rebuild::PendingRebuild,
         ssh::{self, Prepared, Setup},
     },
@@ -149,6 +150,11 @@ impl<'a> Target<'a> {
         }
         if self.arguments.dry_run {
             self.set_up(job, reporter).await?;
+            if self.arguments.ssh.ssh.is_none() {
+                let Destination { agent_options, environment, .. } = self.destination;
+                Box::pin(enrol::check_joined(job.spec, agent_options, environment, reporter))
+                    .await?;
+            }
         }
         Ok(())
     }

@@ -48,7 +48,11 @@ fn rebuild(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
 
     let address = hosts.host(NEW);
     hosts.succeed(&[&["init", "many", address.as_str()][..], &source[..]].concat())?;
+    let dry_run = ["restore", "--key-file", "offline.key", "--dry-run"];
+    let early = hosts.run(&dry_run)?;
+    ensure!(early.code == 4 && early.err.contains(&address), "{early:?}");
     hosts.join(NEW, Build::This)?;
+    hosts.succeed(&dry_run)?;
     hosts.succeed(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
     await_codes(hosts, NEW, &[])
 }

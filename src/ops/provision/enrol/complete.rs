@@ -88,6 +88,28 @@ pub async fn complete(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<(), Failure> {
+    attend_hosts(spec, agent_options, environment, reporter, |_| true).await
+}
+
+/// Fails like [`complete`] if a host has not joined, but enrols none.
+pub(crate) async fn check_joined(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<(), Failure> {
+    let is_absent = |port: &Port| !matches!(port, Port::Waiting(_) | Port::Enrolled(_));
+    attend_hosts(spec, agent_options, environment, reporter, is_absent).await
+}
+
+/// Probes each host that has had a token, and handles those whose port is selected.
+async fn attend_hosts(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+    is_selected: fn(&Port) -> bool,
+) -> Result<(), Failure> {
     let Some(ledger) = Ledger::find(spec)? else { return Ok(()) };
     let mut records = Vec::new();
     for host in spec.nodes.iter().map(|node| node.host.as_str()).collect::<BTreeSet<_>>() {
@@ -113,7 +135,7 @@ pub async fn complete(
         }
     }
     let revoked = Box::pin(revoked::serials(spec, agent_options, &enrolled, &returning)).await;
-    let attempts = records.iter().zip(ports);
+    let attempts = records.iter().zip(ports).filter(|(_, port)| is_selected(port));
     let attempts =
         attempts.map(|((host, record), port)| enroller.attend(host, record, port, &revoked));
     let mut failures = Vec::new();
