@@ -296,6 +296,8 @@ pub(crate) struct Backups {
     pub(crate) space: Mutex<space_state::SpaceState>,
     /// Wakes the recorder to store a delta now.
     pub(crate) next_delta: Notify,
+    /// Why the latest backup could not be copied to any of this host's directories.
+    pub(crate) uncopied: Mutex<Option<String>>,
     /// The upload state of each object store.
     pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
     /// The files in each object store, while this agent uploads to it.

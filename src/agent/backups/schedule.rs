@@ -176,6 +176,8 @@ impl Schedule {
         let kept = dirs.manifests().await;
         let last = record.taken.as_ref().map(|(taken, _)| &taken.id);
         let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
+        *dirs.cluster.backups.uncopied.lock() =
+            fetched.as_ref().err().filter(|_| last.is_none()).map(ToString::to_string);
         self.agenda.has_other_keys = matches!(fetched, Ok(copy::Fetched::SkippedPlain))
             || last.is_some_and(|it| it.recipients != dirs.keyring.recipients());
         faults.extend(dirs.keyring.missing_key(&kept));

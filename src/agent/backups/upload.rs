@@ -79,6 +79,12 @@ fn desired(cluster: &AgentContext) -> Option<BackupSpec> {
     cluster.spec().ok()??.backup.clone()
 }
 
+/// Why none of this host's directories has the latest delta or the latest backup.
+fn source_failure(cluster: &AgentContext) -> Option<String> {
+    let unstored = cluster.backups.deltas.lock().unstored.clone();
+    unstored.or_else(|| cluster.backups.uncopied.lock().clone())
+}
+
 struct Task {
     cluster: Arc<AgentContext>,
     url: StoreUrl,
@@ -225,7 +231,8 @@ impl Task {
             let failure = step.err().map(|it| it.to_string()).or_else(|| parts.failure());
             is_sending = failure.is_none() && uploader.is_sending();
             let warning = parts.warning().or(report.warning);
-            self.publish(UploadReport { failure, warning, ..report });
+            let source_failure = source_failure(cluster);
+            self.publish(UploadReport { failure, source_failure, warning, ..report });
         }
         Ok(())
     }

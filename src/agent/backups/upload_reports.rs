@@ -9,9 +9,14 @@ pub(crate) fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadRep
     answer.facts.iter().flat_map(|facts| &facts.uploads)
 }
 
+/// Whether the host cannot keep the store up to date, so that another one should upload.
+pub(crate) const fn needs_stand_in(report: &UploadReport) -> bool {
+    report.failure.is_some() || report.source_failure.is_some()
+}
+
 /// Whether the report is from a working uploader. A follower that only probes reports no content.
 pub(crate) const fn is_uploading(report: &UploadReport) -> bool {
-    report.failure.is_none() && (report.backup.is_some() || report.progress.is_some())
+    !needs_stand_in(report) && (report.backup.is_some() || report.progress.is_some())
 }
 
 /// The state of each object store in the spec, as reported by the leader agent or its stand-in.
@@ -21,7 +26,7 @@ pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadRe
         let reported = reported.find(|report| report.url == url);
         let mut all = answers.iter().flat_map(uploads_of);
         let stand_in = all.find(|report| report.url == url && is_uploading(report));
-        let has_failed = reported.is_some_and(|report| report.failure.is_some());
+        let has_failed = reported.is_some_and(needs_stand_in);
         let reported = stand_in.filter(|_| has_failed).or(reported).cloned();
         UploadReport { url, ..reported.unwrap_or_default() }
     };

@@ -36,6 +36,8 @@ pub(crate) struct DeltaState {
     pub(crate) failure: Option<String>,
     /// Why some of the directories did not get the last delta.
     pub(crate) partial_failure: Option<String>,
+    /// Why none of the directories has taken the pending delta.
+    pub(crate) unstored: Option<String>,
     /// This host's healthy node, while the recorder repeatedly fails to move back to it.
     pub(crate) unreached: Option<String>,
     /// The cluster's access control when it was last observed.
@@ -147,7 +149,7 @@ impl DeltaState {
     /// Notes that all writes before this time are stored.
     pub(crate) fn advance(&mut self, until_ms: u64) {
         self.until_ms = (!self.has_open_gap()).then_some(until_ms);
-        self.failure = None;
+        (self.failure, self.unstored) = (None, None);
         if let Some(activity) = &mut self.activity {
             activity.progress_ms = until_ms;
         }

@@ -204,6 +204,13 @@ fn upload_warnings(
             warn(format!("object store {url}: {why}"));
             continue;
         }
+        // A single host's own warnings already say that its files do not exist.
+        if let Some(why) = store.source_failure.as_ref().filter(|_| answers.len() != 1) {
+            warn(format!(
+                "{url} is behind, because the leader agent cannot store new files and no other host uploads: {why}"
+            ));
+            continue;
+        }
         // With frequent backups the last one is always recent, so also check the age of the first
         // one that the store lacks.
         let there = store.backup.as_ref().and_then(|id| id.parse::<BackupId>().ok());
@@ -297,6 +304,8 @@ mod tests {
             describe(UploadReport { failure: Some("down".into()), ..has() }, 6),
             "object store s3://b: down"
         );
+        let full = describe(UploadReport { source_failure: Some("full".into()), ..has() }, 1);
+        assert!(full.starts_with("s3://b is behind") && full.ends_with(": full"), "{full}");
         let (failure, warning) = (Some("put: down".into()), Some("cannot prune: down".into()));
         assert_eq!(
             describe(UploadReport { failure, warning, ..has() }, 6),

@@ -124,6 +124,9 @@ pub struct UploadReport {
     pub progress: Option<String>,
     /// The error that blocks uploads.
     pub failure: Option<String>,
+    /// Why the uploader's host lacks the latest backup or delta, so that it cannot upload it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_failure: Option<String>,
     /// A problem that needs attention but does not block uploads.
     pub warning: Option<String>,
     /// Whether the store denies deletion, so that pruning is left to its lifecycle rules.

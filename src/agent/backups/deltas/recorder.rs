@@ -183,7 +183,9 @@ impl<'a> Recorder<'a> {
         loop {
             let errors = directories::add_to_all(self.dirs, delta).await;
             let reason = errors.join("; ");
-            if errors.len() < self.dirs.stores.len() {
+            let is_stored = errors.len() < self.dirs.stores.len();
+            state.lock().unstored = (!is_stored).then(|| reason.clone());
+            if is_stored {
                 state.lock().partial_failure = (!errors.is_empty()).then_some(reason);
                 return Ok(());
             }

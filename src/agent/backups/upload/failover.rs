@@ -9,7 +9,7 @@ use spec::StoreUrl;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    backups::upload_reports::{is_uploading, uploads_of},
+    backups::upload_reports::{is_uploading, needs_stand_in, uploads_of},
     cluster::AgentContext,
     hosts,
 };
@@ -31,7 +31,7 @@ pub(super) async fn monitor(cluster: &AgentContext, url: &StoreUrl, duty: watch:
     }
 }
 
-/// If the leader agent reports a failure, returns this host's position among the followers, and
+/// If the leader agent needs a stand-in, returns this host's position among the followers, and
 /// whether each of them uploads.
 async fn poll(cluster: &AgentContext, url: &str) -> Option<(usize, Vec<bool>)> {
     let (spec, own) = (cluster.spec().ok()??, cluster.host.name()?);
@@ -42,7 +42,7 @@ async fn poll(cluster: &AgentContext, url: &str) -> Option<(usize, Vec<bool>)> {
         cluster.hosts(&spec).into_iter().find(leads).filter(|host| host != own)?
     };
     let facts = cluster.ask_host(&leader, &spec, None).await.ok()?;
-    if !facts.uploads.iter().any(|it| it.url == url && it.failure.is_some()) {
+    if !facts.uploads.iter().any(|it| it.url == url && needs_stand_in(it)) {
         return None;
     }
     let mut answers = hosts::ask_all_hosts(cluster, &spec, None).await;

@@ -56,7 +56,7 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
             disks.backups.fail_write(world.rng.random_range(1..10), DiskFault::Eio);
         }
         Fault::WriteError => disks.backups.fail_sync(world.rng.random_range(1..10), DiskFault::Eio),
-        Fault::FullDisk => disks.backups.limit_bytes(Some(DISK_RESERVE)),
+        Fault::FullDisk => fill_disk(world, index),
         // Before the first backup, nothing shows that the directory is a mount point.
         Fault::Unmount => disks.mount(!world.has_registered_directory(index)),
         Fault::SlowDisks => world.spawner.set_slow(true),
@@ -79,6 +79,10 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
         sleep(duration).await;
         end(&shared, fault, index);
     });
+}
+
+pub(super) fn fill_disk(world: &mut World, index: usize) {
+    world.storage().disks[index].backups.limit_bytes(Some(DISK_RESERVE));
 }
 
 /// The faults that [`end`] can end.

@@ -1,5 +1,7 @@
-//! The trials that need three hosts: backups without the leader agent, and a backup across a restore.
+//! The trials that need three hosts: backups without the leader agent or its disk, and a backup across
+//! a restore.
 
+use backup::{Catalog, ListedLocation, Revisions};
 use base::Epoch;
 use ops::outcome::OK;
 use tokio::time::{Duration, Instant, sleep};
@@ -7,7 +9,8 @@ use tokio::time::{Duration, Instant, sleep};
 use super::{
     audit::NOTICED,
     calm::verified,
-    commands::{Command, start},
+    commands::{Command, start, stop_schedule},
+    faults::{self, Fault},
     restore::{checked, choose},
     workstation::Options,
 };
@@ -37,6 +40,38 @@ pub(super) async fn lose_leader_agent(operator: &Operator) {
         }
     }
     world.lock().coverage.insert("backups without the leader agent");
+}
+
+/// Backups and deltas reach the bucket while the leader agent's disk is full (invariant 11).
+pub(super) async fn fill_leader_disk(operator: &Operator) {
+    let world = &operator.world;
+    let Some(leader) = world.lock().log.leader else { return };
+    faults::fill_disk(&mut world.lock(), leader);
+    // A backup that is under way may still come from the leader agent.
+    for _ in 0..2 {
+        await_new_backup(world, Some(leader)).await;
+    }
+    faults::end(world, Fault::FullDisk, leader);
+    await_new_backup(world, None).await;
+
+    stop_schedule(operator).await;
+    sleep(Duration::from_secs(60)).await;
+    faults::fill_disk(&mut world.lock(), leader);
+    let deadline = Instant::now() + NOTICED;
+    let (epoch, first) = {
+        let world = &mut *world.lock();
+        (world.etcd().epoch.get(), world.etcd().keys.revision + 1)
+    };
+    while !bucket_restores(&world.lock(), Revisions { epoch, first, last: first }) {
+        assert!(Instant::now() < deadline, "invariant 11: the bucket lacks revision {first}");
+        sleep(Duration::from_secs(3)).await;
+    }
+    world.lock().coverage.insert("uploads beside a full disk");
+}
+
+fn bucket_restores(world: &World, revisions: Revisions) -> bool {
+    let bucket = ListedLocation::list(world.locations().pop().expect("there is a bucket")).unwrap();
+    Revisions::without(&[revisions], &Revisions::restorable(&Catalog::new(vec![bucket]))).is_empty()
 }
 
 /// Waits until all locations but one host's have the same new verified backup.

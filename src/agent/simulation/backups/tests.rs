@@ -6,7 +6,7 @@ use crate::simulation::{
 };
 
 /// The fixed seeds must reach each of these.
-const REQUIRED_COVERAGE: [&str; 40] = [
+const REQUIRED_COVERAGE: [&str; 41] = [
     "automatic recovery",
     "backup across a restore",
     "backup create",
@@ -47,6 +47,7 @@ const REQUIRED_COVERAGE: [&str; 40] = [
     "state restored from deltas",
     "test restore without keys",
     "unmounted disk",
+    "uploads beside a full disk",
 ];
 
 fn live(seed: u64) -> Report {

@@ -62,6 +62,10 @@ pub(super) async fn run(operator: &Operator) {
             start("a backup across a restore");
             Box::pin(hosts::back_up_across_restore(operator)).await;
         }
+        2 | 5 if has_hosts && settings.has_bucket() && !is_corrupt => {
+            start("a full disk on the leader agent's host");
+            Box::pin(hosts::fill_leader_disk(operator)).await;
+        }
         _ => {
             start("a restore during a dry run");
             Box::pin(restore_beside_dry_run(operator)).await;
