@@ -88,7 +88,6 @@ pub(crate) async fn observe_here(
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.kits.clone_from(&cluster.backups.kits.lock());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
-    facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
     if spec.backup.as_ref().is_some_and(|desired| desired.key_file.is_some()) {
         facts.backup_key_error.clone_from(&cluster.backups.key_error.lock());
     }
@@ -106,6 +105,11 @@ pub(crate) async fn observe_here(
         ));
     }
     cluster.backups.space.lock().exchange(&mut facts);
+    for warning in cluster.backups.repair_warnings.lock().iter() {
+        let code = host::problem::ProblemCode::BackupTaskFailing;
+        facts.warnings.push(warning.clone());
+        facts.problems.push(host::problem::Problem::of_own_host(code, warning));
+    }
     for problem in cluster.backups.lost_history.lock().iter().filter(|_| spec.backup.is_some()) {
         facts.warnings.push(problem.to_string());
         facts.problems.push(problem.clone());

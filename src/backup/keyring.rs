@@ -311,9 +311,11 @@ impl Keyring {
         let all: Vec<_> =
             self.recipients.iter().map(|it| recipient(it)).collect::<Result<_, _>>()?;
         let encryptor = Encryptor::with_recipients(all.iter().map(|it| &**it));
-        let mut writer = encryptor.map_err(io::Error::other)?.wrap_output(to)?;
+        // age hides the kind and the message of an error that occurs while it writes the header.
+        let buffered = io::BufWriter::new(to);
+        let mut writer = encryptor.map_err(io::Error::other)?.wrap_output(buffered)?;
         write(&mut writer)?;
-        writer.finish().map(drop)
+        writer.finish()?.into_inner().map(drop).map_err(io::IntoInnerError::into_error)
     }
 
     /// Decrypts a file. A flipped bit in the header can look like a missing key.

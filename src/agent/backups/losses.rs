@@ -25,6 +25,7 @@ const RECHECK: Duration = Duration::from_secs(60);
 const SHOWN: Duration = Duration::from_secs(24 * 60 * 60);
 /// Only the latest losses are warnings. The events have the others.
 const SHOWN_MAX: usize = 5;
+const REMAINING: &str = "further files are missing or damaged";
 const REMEDY: &str = "Put the files back if a copy exists, and find out what deleted or damaged them. `etcd-manager backup list` shows the states that remain";
 
 /// A loss in one location. Part of the stored format.
@@ -40,7 +41,6 @@ impl Report {
     fn text(&self) -> String {
         let revisions = backup::some_of(&self.revisions);
         let Self { location, cause, .. } = self;
-        // Some of the files may have been put back since.
         let at = std::time::UNIX_EPOCH + Duration::from_millis(self.noticed_ms);
         let at = humantime::format_rfc3339_seconds(at);
         format!(
@@ -161,12 +161,16 @@ impl Losses {
     }
 
     fn found(&mut self, restorable: &[Revisions]) {
-        let is_lost = |report: &mut Report| {
-            report.revisions = Revisions::without(&report.revisions, restorable);
-            !report.revisions.is_empty()
-        };
-        self.suspected.retain_mut(|(_, report)| is_lost(report));
-        self.reported.retain_mut(is_lost);
+        let left = |report: &Report| Revisions::without(&report.revisions, restorable);
+        for (_, report) in &mut self.suspected {
+            report.revisions = left(report);
+        }
+        // The cause may name a file that has been put back.
+        for report in self.reported.iter_mut().filter(|it| left(it) != it.revisions) {
+            (report.revisions, report.cause) = (left(report), REMAINING.to_owned());
+        }
+        self.suspected.retain(|(_, report)| !report.revisions.is_empty());
+        self.reported.retain(|report| !report.revisions.is_empty());
     }
 }
 
@@ -180,4 +184,24 @@ fn merged(problems: impl Iterator<Item = Problem>) -> Vec<Problem> {
         }
     }
     merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_no_longer_names_a_file_that_may_be_back() {
+        let range = |first, last| vec![Revisions { epoch: 1, first, last }];
+        let (location, cause) = ("/b".to_owned(), "delta 57 is missing".to_owned());
+        let report = Report { location, revisions: range(57, 61), cause, noticed_ms: 0 };
+        let mut losses = Losses { reported: vec![report.clone()], ..Losses::default() };
+        losses.found(&range(1, 56));
+        assert_eq!(losses.reported, [report]);
+        losses.found(&range(1, 59));
+        assert_eq!(losses.reported[0].revisions, range(60, 61));
+        assert!(!losses.reported[0].text().contains("57"));
+        losses.found(&range(1, 61));
+        assert_eq!(losses.reported, []);
+    }
 }

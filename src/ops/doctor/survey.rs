@@ -358,7 +358,7 @@ async fn is_self_signed(host: &str, port: u16) -> Option<bool> {
 fn unreachable(host: &str, reason: &str) -> Fault {
     if host.is_empty() {
         let text = "no agent answers on this machine".to_owned();
-        let remedy = "run `etcd-manager status` in the spec's directory to see how to start one";
+        let remedy = "if etcd-manager does not manage this etcd, pass etcd's log to `etcd-manager doctor --log FILE`. Otherwise run `etcd-manager status` in the spec's directory to see how to start the agent";
         return Fault { text, remedy };
     }
     let remedy = if reason.contains(agent::BLOCKED) {

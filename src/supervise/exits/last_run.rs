@@ -300,6 +300,8 @@ mod tests {
         let expired = "rejected connection: x509: certificate has expired or is not yet valid";
         let lines = [START, REFUSED, expired, "publish error: etcdserver: request timed out"];
         assert_eq!(verdict(&lines), Some((Symptom::CertificateExpired, 3, true)));
+        let truncated = [START, "unexpected fault address 0x7f3a01400008", "fatal error: fault"];
+        assert_eq!(verdict(&truncated), Some((Symptom::DataDamaged, 2, true)));
         assert_eq!(verdict(&[START, REFUSED, "panic: something new"]), None);
         assert_eq!(verdict(&["request \"key:\\\"crc mismatch\\\"\" took too long"]), None);
         assert_eq!(verdict(&["W | open x: no such file or directory"]), None);

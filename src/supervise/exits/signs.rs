@@ -120,6 +120,8 @@ pub(crate) const SIGNS: &[Sign] = {
             "recovering backend from snapshot error", "wal: file not found", "wal: snapshot not found",
             "read wal error", "wal: max entry size limit exceeded", "wal: slice bounds out of range",
             "is out of range [", "already freed", "is less than snapshot index",
+            // Go's message for an access beyond the end of a mapped database.
+            "unexpected fault address",
         ]),
         sign(S::DataTooNew, Fatal, &["cluster cannot be downgraded", "invalid downgrade"]),
         sign(S::V2Data, Fatal, &["detected disallowed custom content in v2store", "illegal v2store content"]),

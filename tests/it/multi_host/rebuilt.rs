@@ -90,6 +90,7 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
     let mut hosts = Hosts::initialized_with(PROFILE, &["--auth", "--backup-to", to])?;
     hosts.apply()?;
     let run = |line: &str| hosts.succeed(&Vec::from_iter(line.split(' ')));
+    let with_admin = fs::read(hosts.spec())?;
     run("pki issue ann --for operator")?;
     run("user add ann --role root")?;
     let (host, dir) = (hosts.host(OLD), "pki/people/ann");
@@ -116,6 +117,10 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
 
     let address = hosts.host(NEW);
     let init = ["init", "many", &address, "--from", to, "--key-file", "offline.key"];
+    fs::write(hosts.spec(), with_admin)?;
+    let in_clone = hosts.run(&["init", "many", "--from", to, "--key-file", "offline.key"])?;
+    ensure!(in_clone.code == 5 && in_clone.err.contains("--operator"), "{in_clone:?}");
+    fs::remove_file(hosts.spec())?;
     let refused = hosts.run(&init)?;
     ensure!(refused.code == 5 && refused.err.contains("--operator"), "{refused:?}");
     ensure!(refused.err.contains("ann") && !home.join("pki").exists(), "{refused:?}");

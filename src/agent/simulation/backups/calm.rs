@@ -1,5 +1,7 @@
 //! Ends all faults, and requires a new verified backup in every destination (invariant 8).
 
+use std::iter::repeat_n;
+
 use backup::{BackupId, FileId, Revisions};
 use host::problem::{ProblemCode, Subject};
 use tokio::time::{Duration, Instant, sleep};
@@ -53,10 +55,8 @@ pub(super) async fn run(operator: &mut Operator) -> bool {
             if may_differ || has_unsent_deltas(&mut world.lock()) {
                 problems.retain(|it| it.code != ProblemCode::BackupSpaceLow);
             }
-            for host in excused_hosts(&mut world.lock()) {
-                let at = problems
-                    .iter()
-                    .position(|it| it.code == ProblemCode::WritesNotRecorded && it.subject == host);
+            for (code, host) in excused_warnings(&mut world.lock()) {
+                let at = problems.iter().position(|it| it.code == code && it.subject == host);
                 at.map(|at| problems.remove(at));
             }
             if problems.is_empty() && !world.lock().storage().referee.owes_event() {
@@ -95,18 +95,22 @@ fn lacks_kit(world: &mut World) -> Option<usize> {
     world.storage().settings.encrypts.then(|| world.locations().iter().position(lacks))?
 }
 
-/// One entry for each warning that a recorder may keep. A closed gap is reported for a while. Only an
+/// One entry for each warning that a host may keep. A closed gap is reported for a while. Only an
 /// operator removes a corrupt member's deltas from the bucket, or those of a compacted write.
-fn excused_hosts(world: &mut World) -> Vec<Subject> {
+fn excused_warnings(world: &mut World) -> Vec<(ProblemCode, Subject)> {
     let may_conflict = world.storage().promises.corrupt_since.is_some();
     let hosts = world.agents.iter().flat_map(|(index, agent)| {
         let deltas = agent.router.cluster.backups.deltas.lock();
         let is_closed = deltas.gap.as_ref().is_some_and(|gap| gap.closed.is_some());
         // A refill cannot choose between the versions either.
         let refills = agent.router.cluster.backups.repair_warnings.lock().len();
-        let conflicts = usize::from(deltas.conflict.is_some()) + refills;
-        let count = usize::from(is_closed) + if may_conflict { conflicts } else { 0 };
-        vec![Subject::Host(world.nodes[*index].host.clone()); count]
+        let of_recorder =
+            usize::from(is_closed) + usize::from(may_conflict && deltas.conflict.is_some());
+        let codes = repeat_n(ProblemCode::WritesNotRecorded, of_recorder).chain(repeat_n(
+            ProblemCode::BackupTaskFailing,
+            if may_conflict { refills } else { 0 },
+        ));
+        codes.map(|code| (code, Subject::Host(world.nodes[*index].host.clone())))
     });
     hosts.collect()
 }

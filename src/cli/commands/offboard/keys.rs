@@ -102,6 +102,13 @@ async fn first_refusal(job: &Job<'_>, spec: &Loaded) -> Result<Option<String>, F
     for host in &agents.hosts {
         let request = PlanRequest { source: planning::source(spec), text: spec.text.clone() };
         if let Err(status) = Box::pin(agents.client(host)?.plan(request)).await {
+            if status.code() == tonic::Code::Unavailable {
+                let text = format!(
+                    "cannot check the new backup key on {host}: {}\nBring back that host and its agent",
+                    status.message()
+                );
+                return Err(Failure::new(REFUSED, text));
+            }
             return Ok(Some(format!(
                 "{host} has not accepted the new backup key: {}",
                 status.message()
