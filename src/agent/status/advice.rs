@@ -201,7 +201,7 @@ fn correct_mounts(report: &StatusReport, situation: &Situation) -> Option<Remedy
 fn list_leaving_voter(report: &StatusReport, situation: &Situation) -> Option<Remedy> {
     let node = situation.leaving.as_ref().filter(|_| report.quorum.tolerance < 0)?;
     let text = format!(
-        "{node} still votes, and starts only while the spec lists it. Add it to the spec again, then run"
+        "{node} may still vote, and starts only while the spec lists it. Add it to the spec again, then run"
     );
     Some(Remedy::run(text, apply(report)).only_if(Precondition::SpecIsCorrected))
 }
