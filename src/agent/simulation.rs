@@ -20,6 +20,7 @@ mod patching;
 mod ports;
 mod preparation;
 mod process;
+mod removal;
 mod schedule;
 mod storage;
 mod tests;
@@ -63,6 +64,8 @@ enum Script {
     Changes,
     /// A restore with one fault.
     Restore(preparation::Moment, preparation::Fault),
+    /// A loss of the quorum during the removal of a member.
+    Removal,
     Backups,
 }
 
@@ -77,6 +80,7 @@ fn run_script(seed: u64, withheld: Withheld, script: Script) -> Report {
         match script {
             Script::Changes => schedule::run(&mut operator).await,
             Script::Restore(moment, fault) => preparation::run(&mut operator, moment, fault).await,
+            Script::Removal => removal::run(&mut operator).await,
             Script::Backups => return Box::pin(backups::life::run(&mut operator)).await,
         }
         heal::run(&mut operator).await;

@@ -168,12 +168,11 @@ fn holder_to_undrain(world: &World) -> Option<String> {
     drain.boot_id.as_ref().is_none_or(|it| *it == current).then(|| drain.host.clone())
 }
 
-/// Outside a recovery, a stopped voter can be started only if the spec lists it.
+/// Outside a recovery, a stopped voter can be started only if the spec lists it. Without a quorum, the
+/// operator cannot know whether etcd has already removed it.
 fn needs_unlisted_voter(world: &World, size: usize) -> bool {
     world.nodes.get(size).is_some_and(|node| {
-        !node.is_alive()
-            && world.etcd().leader.is_none()
-            && world.etcd().voters().any(|it| node.holds(it.id))
+        !node.is_alive() && world.etcd().leader.is_none() && node.disk.member.is_some()
     })
 }
 

@@ -90,7 +90,7 @@ impl Generation {
             active.filter(|it| self.voters().any(|voter| voter.id == it.member)).collect();
         if voters.len() < self.quorum() {
             self.leader = None;
-            return;
+            return self.reject_removed(nodes);
         }
         if !voters.iter().any(|it| Some(it.member) == self.leader) {
             self.leader = voters.iter().max_by_key(|it| it.last).map(|it| it.member);
@@ -98,6 +98,21 @@ impl Generation {
         }
         self.last.index = Index::new(self.last.index.get() + 1);
         self.replicate(nodes);
+    }
+
+    /// A member that has applied the present configuration rejects removed members even without a leader,
+    /// and they exit.
+    fn reject_removed(&self, nodes: &mut [Node]) {
+        let active = |node: &Node| node.active_member().filter(|it| it.epoch == self.epoch);
+        let changed_at = self.configurations.last().map(|it| it.index);
+        let mut peers = nodes.iter().filter_map(active);
+        if peers.any(|it| self.member(it.member).is_some() && Some(it.last.index) >= changed_at) {
+            for node in nodes {
+                if active(node).is_some_and(|it| self.member(it.member).is_none()) {
+                    node.process = ProcessState::Removed;
+                }
+            }
+        }
     }
 
     pub(super) fn replicate(&mut self, nodes: &mut [Node]) {

@@ -9,6 +9,7 @@ use super::{
     advice::DEAD_END,
     operator::Withheld,
     preparation::{Fault, Moment},
+    removal::UNRECORDED,
     run, run_script, run_without,
     world::BUILT_LATE,
 };
@@ -127,6 +128,11 @@ fn a_prepared_restore_is_safe_after_a_fault_in_any_phase_r23() {
             assert_eq!(found, (None, completes, rebuilds), "{fault:?} in {moment:?}, seed {seed}");
         }
     }
+}
+
+#[test]
+fn advice_repairs_a_quorum_that_is_lost_during_a_removal_r19() {
+    require(|seed| run_script(seed, |_| false, Script::Removal), 0..10, &[UNRECORDED]);
 }
 
 #[test]
