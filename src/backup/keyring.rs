@@ -380,6 +380,14 @@ mod tests {
     }
 
     #[test]
+    fn an_error_while_writing_the_header_keeps_its_kind() {
+        let keyring = Keyring::parse(&generate_key().0).unwrap();
+        let mut full: &mut [u8] = &mut [0; 10];
+        let error = keyring.encrypt(&mut full, |to| to.write_all(b"text")).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::WriteZero);
+    }
+
+    #[test]
     fn an_invalid_line_is_reported_by_its_number() {
         let cut = generate_key().0.replace("KEY-1", "KEY-1Q");
         assert!(matches!(Keyring::parse(&cut), Err(KeyFileFault::NotAKey(2))));

@@ -17,6 +17,7 @@ use spec::{ClusterSpec, tls::BUNDLE_FILE};
 /// The value of `--client` that selects the host's certificate.
 const ROOT: &str = "root";
 const ISSUE: &str = "`etcd-manager pki issue NAME --for client`";
+const ADD_USER: &str = "`etcd-manager user add NAME --prefix PREFIX`";
 
 /// The CA file, certificate and key.
 pub(super) type Files = [PathBuf; 3];
@@ -30,6 +31,8 @@ pub(super) struct Available {
     own: Option<Files>,
     /// The common name in it.
     own_name: String,
+    /// Whether the spec declares users, so that a new certificate alone grants nothing.
+    needs_user: bool,
 }
 
 impl Available {
@@ -49,7 +52,8 @@ impl Available {
         let leaf =
             own.as_ref().and_then(|it| tls::authority::inspect(&it[1]).ok()?.into_iter().next());
         let own_name = leaf.map(|it| it.common_name).unwrap_or_default();
-        Self { clients: people.flatten().flatten().filter_map(client).collect(), own, own_name }
+        let clients = people.flatten().flatten().filter_map(client).collect();
+        Self { clients, own, own_name, needs_user: !spec.accounts.is_empty() }
     }
 
     /// For a spec that declares users: the caller's own identity, which is never an application's.
@@ -103,10 +107,11 @@ pub(super) fn choose<'a>(
     requested: Option<&str>,
     situation: Situation,
 ) -> Result<Choice<'a>, Failure> {
-    let Available { clients, own, own_name } = available;
+    let Available { clients, own, own_name, needs_user } = available;
     let names = clients.keys().cloned().collect::<Vec<_>>().join(", ");
     let advice = if clients.is_empty() {
-        format!("give each application its own with {ISSUE}")
+        let command = if *needs_user { ADD_USER } else { ISSUE };
+        format!("give each application its own with {command}")
     } else {
         format!("select another with --client ({names})")
     };
@@ -157,8 +162,8 @@ mod tests {
         (has_root, has_auth): (bool, bool),
     ) -> String {
         let clients = clients.iter().map(|&name| (name.to_owned(), files(name))).collect();
-        let available =
-            Available { clients, own: Some(files("own")), own_name: "admin".to_owned() };
+        let (own, own_name) = (Some(files("own")), "admin".to_owned());
+        let available = Available { clients, own, own_name, needs_user: false };
         match choose(&available, requested, Situation { has_root, has_auth }) {
             Ok((Some(files), _)) => files[1].display().to_string(),
             Ok((None, _)) => "host".to_owned(),
@@ -180,5 +185,15 @@ mod tests {
         assert_eq!(chosen(&["web"], Some("root"), (true, false)), "host");
         assert_eq!(chosen(&["web"], Some("admin"), (false, false)), "own");
         assert_eq!(chosen(&["web"], Some("wbe"), (true, false)), "2");
+    }
+
+    #[test]
+    fn the_advice_for_a_missing_certificate_also_creates_a_user_if_one_is_needed() {
+        for (needs_user, command) in [(false, ISSUE), (true, ADD_USER)] {
+            let available = Available { needs_user, ..Available::default() };
+            let situation = Situation { has_root: false, has_auth: needs_user };
+            let failure = choose(&available, Some("web"), situation).unwrap_err();
+            assert!(failure.text.contains(command), "{}", failure.text);
+        }
     }
 }
