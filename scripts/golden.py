@@ -62,7 +62,7 @@ def agent_listens(host: int) -> bool:
     return any(Path(f"h{host}").glob("**/agent.sock"))
 
 
-def spawn(*command: str) -> "subprocess.Popen[bytes]":
+def spawn(*command: str) -> subprocess.Popen[bytes]:
     """Starts a background process that logs to /srv/background.log."""
     with (ROOT / "background.log").open("ab") as log:
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)

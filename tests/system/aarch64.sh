@@ -36,7 +36,7 @@ nodes() { manager status --output json | jq -r '.members[] | select(.health == "
 ip link set lo up
 mount -t tmpfs -o mode=755 tmpfs /mnt
 sysroot=$("$gcc" -print-sysroot) libgcc=$("$gcc" -print-file-name=libgcc_s.so.1)
-"$gcc" -Wall -Wextra -Werror -shared -fPIC -o /mnt/true-stat.so "$(dirname "$0")/true-stat.c"
+"$gcc" -std=gnu23 -Wall -Wextra -Werror -shared -fPIC -o /mnt/true-stat.so "$(dirname "$0")/true-stat.c"
 # The agent starts its nodes with an empty environment, so the emulator gets its settings from a script.
 printf '#!/bin/bash\nexec %q -cpu neoverse-n1 -L %q -E %q "$@"\n' "$(command -v qemu-aarch64)" "$sysroot" \
     "LD_LIBRARY_PATH=$sysroot/lib64:${libgcc%/*},LD_PRELOAD=/mnt/true-stat.so" >/mnt/emulate

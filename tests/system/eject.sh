@@ -215,7 +215,7 @@ postgresql:
 END
     chown -R 65534 "$pg"; chmod a+x "$work"
     HOME=$pg PYTHONPATH=$pg/python nsenter --net="/run/netns/$switch-9" unshare --wd "$pg" --pid --ipc --fork --kill-child --mount-proc \
-        setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep python3 -m patroni "$pg" >"$work/patroni.log" 2>&1 &
+        setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep /usr/bin/python3 -m patroni "$pg" >"$work/patroni.log" 2>&1 &
     launcher=$! background=$!
     eventually "Patroni has the lock" has_renewed 1
     started=$(sql 'create table t (n int); select pg_postmaster_start_time()') || failed "the primary is not writable"

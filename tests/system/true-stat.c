@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 // Native children, such as the emulator itself, cannot load this library.
-__attribute__((constructor)) static void hide(void) { unsetenv("LD_PRELOAD"); }
+[[gnu::constructor]] static void hide() { unsetenv("LD_PRELOAD"); }
 
 int open64(const char *path, int flags, ...) {
     char own[64];

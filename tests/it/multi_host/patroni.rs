@@ -27,7 +27,8 @@ const RENEWED: &str = "the leader with the lock";
 const FAILSAFE: &str = "because failsafe mode is enabled";
 /// PostgreSQL refuses to run as root. The PID namespace ends it together with Patroni.
 const LAUNCH: &str = "--pid --ipc --fork --kill-child --mount-proc \
-    setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep python3 -m patroni";
+    setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep \
+    /usr/bin/python3 -m patroni";
 
 /// A primary that runs in the workstation's network.
 struct Patroni {
