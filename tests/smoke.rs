@@ -15,7 +15,6 @@ mod harness {
     pub(crate) mod safety;
     pub(crate) mod wait;
 
-    #[expect(clippy::print_stderr, reason = "a failing test shows how far it got")]
     pub(crate) fn note(line: &str) {
         eprintln!("{line}");
     }

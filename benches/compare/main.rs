@@ -31,6 +31,7 @@ mod watch;
 #[path = "../../tests/it/harness"]
 #[expect(dead_code, unused_imports, unused_macros, reason = "the system tests use the rest")]
 mod harness {
+    #[expect(clippy::print_stderr, reason = "a failing run prints the logs of its servers")]
     pub(crate) mod child;
     pub(crate) mod logs;
     pub(crate) mod mount;

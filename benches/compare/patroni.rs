@@ -98,7 +98,7 @@ impl Gateway {
 async fn watch(mut stream: TlsIo, scope: &str, token: Option<&str>) -> Result<BufReader<TlsIo>> {
     let [key, end] = ['/', '0'].map(|last| BASE64.encode(format!("{scope}{last}")));
     let body = json!({ "create_request": { "key": key, "range_end": end } }).to_string();
-    let token = token.map(|token| format!("authorization: {token}\r\n")).unwrap_or_default();
+    let token = token.map_or_default(|token| format!("authorization: {token}\r\n"));
     let head = format!("POST /v3/watch HTTP/1.0\r\nhost: member\r\n{token}");
     stream
         .write_all(format!("{head}content-length: {}\r\n\r\n{body}", body.len()).as_bytes())

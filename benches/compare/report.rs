@@ -81,7 +81,7 @@ pub(crate) fn header(cells: &[&str]) {
 
 /// Prints the head of the table that [`compared`] and [`times`] continue.
 pub(crate) fn comparison_header(title: &str, stock: Option<&Program>) {
-    header(&[title, &Program::Ours.name(), &stock.map(Program::name).unwrap_or_default(), "ratio"]);
+    header(&[title, &Program::Ours.name(), &stock.map_or_default(Program::name), "ratio"]);
 }
 
 /// Prints a row with the figures of etcd-node and of stock etcd, and their ratio.

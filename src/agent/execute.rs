@@ -398,7 +398,7 @@ impl Step<'_> {
     /// The host of the action's node. Read it before the step, which may remove the node's record.
     pub(crate) fn hook_host(&self, action: &Action) -> String {
         let node = action.subject().map(|(_, node)| node);
-        node.map(|node| self.cluster.host.host_of(node, Some(self.spec))).unwrap_or_default()
+        node.map_or_default(|node| self.cluster.host.host_of(node, Some(self.spec)))
     }
 
     /// Runs the `after` hook. Its failure does not affect the step's result.

@@ -431,7 +431,7 @@ impl AgentContext {
         let request = wire::agentpb::LookRequest {
             group,
             min_index,
-            text: draft.map(|draft| draft.text.to_owned()).unwrap_or_default(),
+            text: draft.map_or_default(|draft| draft.text.to_owned()),
             source: spec.source.to_string_lossy().into_owned(),
             dry_run: draft.is_some_and(|draft| !draft.asks_programs),
             routine: scope == ObservationTarget::Routine,

@@ -204,7 +204,7 @@ pub(crate) fn may_begin(
         let doubled = u32::try_from(vain - 1).unwrap_or(u32::MAX).min(10);
         let pause = base::Backoff::new(ABORTED_PAUSE, spec.cool_down).nth(doubled);
         if since(ended(last)) < pause {
-            let why = last.timeline.last().map(|event| event.text.clone()).unwrap_or_default();
+            let why = last.timeline.last().map_or_default(|event| event.text.clone());
             return Err(PolicyRefusal::BackingOff { id: last.id, reason: why });
         }
     }

@@ -126,7 +126,7 @@ pub(crate) async fn evidence(
     }
     if refused.is_empty() && is_desired && has_majority {
         let admitted = admit_dry_run(cluster, request, &observation).await;
-        refused = admitted.err().map(|error| error.to_string()).unwrap_or_default();
+        refused = admitted.err().map_or_default(|error| error.to_string());
     }
     let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
     let auth = request.restores.then(|| backups::auth_state(cluster, &observation));

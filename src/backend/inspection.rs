@@ -288,14 +288,14 @@ fn chunks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops
 }
 
 impl redb::StorageBackend for View {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.kept.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let kept = self.kept.lock();
         if offset.saturating_add(widen(out.len())) > kept.len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         let is_in_file = offset.saturating_add(widen(out.len())) <= kept.file_len;
         if is_in_file && chunks(offset, out.len()).all(|it| !kept.chunks.contains_key(&it.0)) {
@@ -313,7 +313,7 @@ impl redb::StorageBackend for View {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         let mut kept = self.kept.lock();
         if len < kept.len {
             kept.file_len = kept.file_len.min(len);
@@ -328,11 +328,11 @@ impl redb::StorageBackend for View {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), redb::BackendError> {
         let mut kept = self.kept.lock();
         for (number, within, range) in chunks(offset, bytes.len()) {
             let mut chunk = match kept.chunks.remove(&number) {
@@ -347,7 +347,8 @@ impl redb::StorageBackend for View {
         if kept.chunks.len() > KEPT_BYTES_MAX / CHUNK_BYTES {
             return Err(io::Error::other(
                 "the file needs a repair that is too large to simulate in memory",
-            ));
+            )
+            .into());
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 /// Visits the rows of `buffered` (which hide or replace stored ones) and `stored`.
 pub(crate) fn visit<'a>(
     buffered: impl Iterator<Item = LayerRow<'a>>,
-    mut stored: StoredRows,
+    mut stored: StoredRows<'_>,
     visit: &mut Visit<'_>,
 ) -> Result<(), BackendError> {
     let mut below = stored.next_row().map_err(BackendError::read)?;

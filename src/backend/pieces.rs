@@ -10,12 +10,12 @@
 
 use std::ops::Bound;
 
-use redb::{AccessGuard, ReadOnlyTable, StorageError};
+use redb::{AccessGuard, ReadOnlyTable, ReadableTable, StorageError};
 
 use crate::Bucket;
 
 pub(crate) type ReadTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
-type Guard = AccessGuard<'static, &'static [u8]>;
+type Guard<'t> = AccessGuard<'t, &'static [u8]>;
 
 const REVISION_BYTES: usize = 17;
 pub(crate) const PIECE_KEY_BYTES: usize = REVISION_BYTES + 5;
@@ -104,10 +104,10 @@ impl LastLeaf {
 }
 
 /// Stored rows, ascending.
-pub(crate) struct StoredRows {
+pub(crate) struct StoredRows<'t> {
     bucket: Bucket,
-    entries: redb::Range<'static, &'static [u8], &'static [u8]>,
-    current: Option<(Guard, Guard)>,
+    entries: redb::Range<'t, &'static [u8], &'static [u8]>,
+    current: Option<(Guard<'t>, Guard<'t>)>,
     /// The current value, if it has several pieces.
     joined: Vec<u8>,
 }
@@ -115,10 +115,10 @@ pub(crate) struct StoredRows {
 /// A key and its value.
 pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 
-impl StoredRows {
+impl<'t> StoredRows<'t> {
     /// The rows between two bounds, which must not cross.
     pub(crate) fn new(
-        table: &ReadTable,
+        table: &'t ReadTable,
         bucket: Bucket,
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
@@ -135,7 +135,7 @@ impl StoredRows {
         let end = moved(to, matches!(to, Bound::Included(_)));
         let from = start.as_ref().map_or(from, |key| Bound::Included(&key[..]));
         let to = end.as_ref().map_or(to, |key| Bound::Excluded(&key[..]));
-        let entries = table.range::<&[u8]>((from, to))?;
+        let entries = table.range((from, to))?;
         Ok(Self { bucket, entries, current: None, joined: Vec::new() })
     }
 

@@ -114,36 +114,39 @@ impl Storage {
 }
 
 impl redb::StorageBackend for Storage {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
+    fn len(&self) -> Result<u64, redb::BackendError> {
+        Ok(self.file.len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let is_pending = self.pending.read().overlaps(offset, out.len());
         if is_pending {
             self.write_pending(None)?;
         }
         if self.file.read_at(out, offset)? < out.len() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         self.write_pending(None)?;
         if let Some(frozen) = &mut *self.frozen.lock() {
             frozen.before_set_len(len);
         }
         self.footprint.lock().record_length(len);
-        self.file.set_len(len)
+        Ok(self.file.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         self.write_pending(None)?;
-        if self.sync { self.file.sync() } else { Ok(()) }
+        if self.sync {
+            self.file.sync()?;
+        }
+        Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), redb::BackendError> {
         self.check_open()?;
         let mut pending = self.pending.write();
         if pending.accepts(offset, bytes.len()) {
@@ -151,6 +154,6 @@ impl redb::StorageBackend for Storage {
             return Ok(());
         }
         drop(pending);
-        self.write_pending(Some((offset, bytes)))
+        Ok(self.write_pending(Some((offset, bytes)))?)
     }
 }

@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use disk::{Disk, Open};
-use redb::{Database, ReadableDatabase, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use self::rows::RowWriter;
 pub(crate) use self::{
@@ -274,7 +274,7 @@ impl Stored {
         bucket: Bucket,
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
-    ) -> Result<StoredRows, redb::StorageError> {
+    ) -> Result<StoredRows<'_>, redb::StorageError> {
         StoredRows::new(&self.tables[bucket.position()], bucket, from, to)
     }
 }

@@ -173,7 +173,7 @@ impl Credentials {
         let sections = file.map(|file| file::read(disk, file, url)).transpose();
         let sections =
             sections.map_err(|cause| ConfigError::File { origin: origin.clone(), cause })?;
-        let keys = sections.as_ref().map(|it| it.keys.clone()).unwrap_or_default();
+        let keys = sections.as_ref().map_or_default(|it| it.keys.clone());
         let mut settings = profile::select(disk, url, file.zip(sections), variables)
             .map_err(|cause| ConfigError::Profile { origin: origin.clone(), cause })?;
         settings.retain(|it| {

@@ -206,7 +206,7 @@ pub(crate) async fn preview(
     if let Some(refused) = plan.as_ref().filter(|plan| plan.refused) {
         return Ok(refused.outcome());
     }
-    let view = plan.as_ref().map(RenderedPlan::view).unwrap_or_default();
+    let view = plan.as_ref().map_or_default(RenderedPlan::view);
     if setup.output == Output::Text && view.protected && view.risks.iter().any(|it| it.asks) {
         ui.line("The cluster has `protect = true`, so a script needs `--yes`.");
     }

@@ -190,7 +190,7 @@ impl Collected {
             now_ms: now.wall_ms,
             connection_error: self.connection_error.clone(),
             rates: self.part(self.history.as_ref(), now, rates),
-            problems: report.map(answers::problems).unwrap_or_default(),
+            problems: report.map_or_default(answers::problems),
             next_step: report.and_then(|it| self.view.next_step(it)),
             status,
             events,

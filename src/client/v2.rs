@@ -85,7 +85,7 @@ impl V2Connection {
             return Ok(());
         }
         let value = encode(deleted["value"].as_str().unwrap_or_default());
-        let ttl = deleted["ttl"].as_i64().map(|ttl| format!("&ttl={ttl}")).unwrap_or_default();
+        let ttl = deleted["ttl"].as_i64().map_or_default(|ttl| format!("&ttl={ttl}"));
         self.send(Method::PUT, key, "prevExist=false", format!("value={value}{ttl}"))
             .await
             .map(drop)

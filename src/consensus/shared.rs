@@ -84,13 +84,12 @@ impl Shared {
         let add = |queued: usize| {
             Some(queued + bytes).filter(|total| queued == 0 || *total <= INBOX_BYTES_MAX)
         };
-        self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.queued_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     pub(crate) fn release_inbox(&self, bytes: usize) {
         let subtract = |queued: usize| Some(queued.saturating_sub(bytes));
-        let updated =
-            self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let updated = self.queued_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         debug_assert!(updated.is_ok());
     }
 

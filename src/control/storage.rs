@@ -320,7 +320,7 @@ impl Layout {
             None => self.write_identity(&**disk, member)?,
         }
         let state = self.snapshot_state(newest.as_ref())?;
-        let snapshot = newest.map(|snapshot| snapshot.metadata).unwrap_or_default();
+        let snapshot = newest.map_or_default(|snapshot| snapshot.metadata);
         let durable = Durable {
             wal,
             snaps: SnapDir::new(disk.clone(), &self.snap),

@@ -156,7 +156,7 @@ pub(crate) async fn discover(
         TokioResolver::builder_tokio().and_then(hickory_resolver::ResolverBuilder::build);
     let resolver = resolver
         .map_err(|error| Failure::failed(format!("cannot read the DNS configuration: {error}")))?;
-    let suffix = service.map(|service| format!("-{service}")).unwrap_or_default();
+    let suffix = service.map_or_default(|service| format!("-{service}"));
     let (mut urls, mut problems) = (Vec::new(), Vec::new());
     for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
         let name = format!("_{service}{suffix}._tcp.{domain}");

@@ -49,7 +49,7 @@ impl Keys {
     pub(crate) fn range(&self) -> Result<(Bytes, Bytes), Failure> {
         let key = parse::bytes(&self.key);
         match (&self.range_end, self.prefix, self.from_key) {
-            (end, false, false) => Ok((key, end.as_deref().map(parse::bytes).unwrap_or_default())),
+            (end, false, false) => Ok((key, end.as_deref().map_or_default(parse::bytes))),
             (None, true, false) => Ok(prefix_range(key)),
             (None, false, true) => {
                 Ok((if key.is_empty() { UNBOUNDED.into() } else { key }, UNBOUNDED.into()))

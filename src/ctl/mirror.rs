@@ -67,7 +67,7 @@ pub(crate) struct MakeMirror {
 
 impl MakeMirror {
     pub(crate) async fn run(&self, context: &Context<'_>) -> Result<(), Failure> {
-        let prefix = self.prefix.as_deref().map(parse::bytes).unwrap_or_default();
+        let prefix = self.prefix.as_deref().map_or_default(parse::bytes);
         let replacement = self.dest_prefix.as_deref().filter(|it| !it.is_empty()).map(parse::bytes);
         let replacement = match (replacement, self.no_dest_prefix) {
             (Some(_), true) => {

@@ -96,9 +96,7 @@ impl Watch {
                 return Err(Failure::arguments("give only one of RANGE_END and --prefix"));
             }
             (None, true) => kv::prefix_range(parse::bytes(key)),
-            (end, false) => {
-                (parse::bytes(key), end.map(|end| parse::bytes(end)).unwrap_or_default())
-            }
+            (end, false) => (parse::bytes(key), end.map_or_default(|end| parse::bytes(end))),
         };
         Ok(WatchCreateRequest {
             key,

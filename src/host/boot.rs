@@ -91,7 +91,7 @@ pub(crate) fn of_others(
         files
     };
     let certain = find(false);
-    let notes = state_dir.map(replaced::all).unwrap_or_default();
+    let notes = state_dir.map_or_default(replaced::all);
     let noted = notes.iter().filter(|(_, note)| note.node == node).map(|(file, _)| file);
     // If the node has a service of another name, a script named `etcd` may be another cluster's.
     let has_other_name = |file: &PathBuf| {

@@ -277,7 +277,7 @@ async fn member(
             Some(host) => kept_starters(host, &node).await.map_err(|error| error.to_string()),
             None => Ok(Vec::new()),
         },
-        added_starters: host.map(boot::added_files).unwrap_or_default(),
+        added_starters: host.map_or_default(boot::added_files),
         is_kept: host.is_some_and(|host| {
             let state = host.control.state();
             let own = state.lineage().map(Lineage::cluster_id);

@@ -266,7 +266,7 @@ fn archive_dirs(
             };
             leave_note(&*host.settings.disk, Path::new(data_paths), note);
         }
-        paths.push(data_paths.map(|(data_paths, _)| data_paths).unwrap_or_default());
+        paths.push(data_paths.map_or_default(|(data_paths, _)| data_paths));
     }
     Ok(paths.into_iter().next().unwrap_or_default())
 }

@@ -45,7 +45,7 @@ impl Candidates {
             known.into_iter().filter(|known| known.index >= oldest).cloned().collect();
         for voters in evidence.witnesses().filter_map(|(_, report)| report.stock_voters.as_ref()) {
             if all.iter().all(|known| known.voters != *voters) {
-                let (index, term) = all.last().map(|it| (it.index, it.term)).unwrap_or_default();
+                let (index, term) = all.last().map_or_default(|it| (it.index, it.term));
                 let (voters, learners) = (voters.clone(), BTreeSet::new());
                 all.insert(Configuration { index, term, voters, learners });
             }

@@ -144,7 +144,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         .collect();
     let from_environment = environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
     let path = match read.given.text("config-file") {
-        "" => from_environment.map(|(_, path)| path.clone()).unwrap_or_default(),
+        "" => from_environment.map_or_default(|(_, path)| path.clone()),
         path => path.to_owned(),
     };
     let mut given = read.given;

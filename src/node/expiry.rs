@@ -164,10 +164,7 @@ impl Expiry {
     /// Up to `max` expired leases, earliest deadline first.
     pub(crate) fn ended(&self, now: Instant, max: usize) -> Vec<i64> {
         let primary = self.primary.lock();
-        primary
-            .as_ref()
-            .map(|primary| primary.ends.due(now).take(max).collect())
-            .unwrap_or_default()
+        primary.as_ref().map_or_default(|primary| primary.ends.due(now).take(max).collect())
     }
 
     /// Up to `max` leases that are due for a checkpoint, with their remaining TTLs in seconds.

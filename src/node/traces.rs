@@ -82,7 +82,7 @@ impl Tracer {
         let span = Span {
             trace_id: trace_id.to_vec().into(),
             span_id: rand::random::<[u8; 8]>().to_vec().into(),
-            trace_state: parent.map(|parent| parent.state).unwrap_or_default(),
+            trace_state: parent.map_or_default(|parent| parent.state),
             parent_span_id: parent_span_id.unwrap_or_default().into(),
             name: name.to_owned(),
             kind: Kind::Server.into(),

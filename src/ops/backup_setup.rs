@@ -208,7 +208,7 @@ impl BackupSetup {
 
         let hosts = ca_archive::hosts_keyring(disk, request.pki, spec)?;
         let mut own = hosts.recipients().to_vec();
-        let mut recipients = backup.map(|it| it.recipients.clone()).unwrap_or_default();
+        let mut recipients = backup.map_or_default(|it| it.recipients.clone());
         if recipients.is_empty() {
             let local = spec.source.with_file_name(OFFLINE_KEY);
             let (content, public) = key(disk, &local, &own, || Keyring::find(disk, &local))?;
@@ -315,7 +315,7 @@ impl BackupSetup {
         let key_file = offline.as_deref().unwrap_or(OFFLINE_KEY);
         let from = base::shell::word(&self.destination);
         let credentials = self.credentials.as_ref().map(|it| shown(&it.file));
-        let option = credentials.map(|it| format!(" --credentials-file {it}")).unwrap_or_default();
+        let option = credentials.map_or_default(|it| format!(" --credentials-file {it}"));
         let has_credentials = self.after.spec.backup.iter().any(|it| it.credentials_file.is_some());
         let (access, condition) = match (StoreUrl::is_meant(&self.destination), has_credentials) {
             (true, true) if self.credentials.iter().any(|it| it.selection.refers_to_files) => {
@@ -339,8 +339,9 @@ impl BackupSetup {
             && self.credentials.iter().all(|it| !it.selection.is_whole_file());
         let profile = std::env::var_os("AWS_PROFILE")
             .filter(|it| uses_profile && !it.is_empty())
-            .map(|it| format!("AWS_PROFILE={} ", base::shell::word(&it.to_string_lossy())))
-            .unwrap_or_default();
+            .map_or_default(|it| {
+                format!("AWS_PROFILE={} ", base::shell::word(&it.to_string_lossy()))
+            });
         let digests = self.after.spec.source.with_file_name(crate::provision::digests::FILE);
         let digests = if digests.exists() {
             format!("\n  - {}, with which a rebuild verifies the stored etcd", shown(&digests))

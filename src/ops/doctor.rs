@@ -151,7 +151,7 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     }
     let drain = survey.status.as_ref().ok().and_then(|status| status.drain.as_ref());
     let drain = drain.filter(|it| matches!(it.phase, DrainPhase::Draining | DrainPhase::Drained));
-    let drained = drain.map(|it| it.nodes.as_slice()).unwrap_or_default();
+    let drained = drain.map_or_default(|it| it.nodes.as_slice());
     let of_ports = ports::evaluate(&examined, survey.is_applied, drained).into_iter();
     findings.extend(of_ports.filter(|it| !is_lost(survey, &it.host)));
     findings.extend(clocks::evaluate(&readings, survey.host_count()));
@@ -217,7 +217,7 @@ fn agent_finding(survey: &Survey<'_>, host: &str, answer: &HostResponse<HostDiag
 
 /// The findings that need the agents' view of the cluster.
 fn of_cluster(survey: &Survey<'_>) -> Vec<Finding> {
-    let mut findings = survey.status.as_ref().map(cluster_findings).unwrap_or_default();
+    let mut findings = survey.status.as_ref().map_or_default(cluster_findings);
     if survey.status.is_err() {
         let (text, remedy) =
             ("no agent reported the members' health", "run `doctor` again when an agent answers");

@@ -158,7 +158,7 @@ pub fn problem(file: &Path, disk: &dyn Disk) -> Option<Problem> {
     // A pipe cannot be read a second time.
     let spec = spec::load_despite_errors(Some(file).filter(|it| it.is_file())?).ok()?;
     let record = Offboarding::read(&pki_of(&spec).ok()?, disk).ok()??;
-    let whose = record.name.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
+    let whose = record.name.as_ref().map_or_default(|name| format!(" of {name}"));
     let what = if record.stage > Stage::BackUp {
         "no drill has tested the new secrets"
     } else {

@@ -37,7 +37,7 @@ impl RenderedPlan {
             return text.to_owned();
         }
         let line = |note: &Note| {
-            let node = note.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
+            let node = note.node.as_ref().map_or_default(|node| format!("{node}: "));
             Some(format!("\n  - R{}: {node}{}", note.rule?, note.text))
         };
         let rules: String = self.view().notes.iter().filter_map(line).collect();

@@ -13,7 +13,7 @@ pub(crate) fn format(time: SystemTime) -> String {
 /// Parses a timestamp that ends in `Z` or an offset. Returns `None` if it is malformed or before 1970.
 pub(crate) fn parse(text: &str) -> Option<SystemTime> {
     let time: Timestamp = text.parse().ok()?;
-    (time >= Timestamp::UNIX_EPOCH).then(|| time.into())
+    SystemTime::try_from(time).ok().filter(|time| *time >= UNIX_EPOCH)
 }
 
 #[cfg(test)]

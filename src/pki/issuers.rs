@@ -23,7 +23,7 @@ impl Store {
     ) -> Result<(), PkiError> {
         self.signing_authority()?;
         let dir = self.dir.join(HOSTS_DIR).join(bare(host));
-        let before = issuer::installed(&dir)?.map(|before| before.names()).unwrap_or_default();
+        let before = issuer::installed(&dir)?.map_or_default(|before| before.names());
         let request = issuer::request(&*self.disk, &dir)?;
         let signed = self.sign_issuer(&request, host, &[names, &before].concat())?;
         Ok(issuer::install(&*self.disk, &dir, host, &signed, &self.trusted()?, lifetime, self.now)?)

@@ -88,11 +88,7 @@ states!(
 
 states!(
     /// The answer to a linearizable read.
-    HealthState {
-        Unknown,
-        Healthy,
-        Unhealthy,
-    }
+    HealthState { Unknown, Healthy, Unhealthy }
 );
 
 /// The inputs of the start table for one node.

@@ -69,7 +69,7 @@ pub(crate) fn converted<'a>(
 
 fn target(assessment: &Assessment<'_>, node: &str) -> String {
     let next = assessment.observed(node).and_then(NodeObservation::next_program);
-    next.map(|program| program.to_string()).unwrap_or_default()
+    next.map_or_default(|program| program.to_string())
 }
 
 /// Hashes are compared among the voters of the member list.

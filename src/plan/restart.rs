@@ -202,7 +202,7 @@ fn best_successor<'n>(
     let has_data = |name: &str| assessment.observed(name).is_none_or(|it| !it.runs_without_data());
     let suitability = |name: &str| {
         let storage = assessment.observed(name).and_then(|it| it.storage.as_ref());
-        let preference = assessment.spec.node(name).map(|it| it.leader).unwrap_or_default();
+        let preference = assessment.spec.node(name).map_or_default(|it| it.leader);
         (storage.is_none_or(|it| !it.is_slow), preference)
     };
     let best = candidates.iter().copied().max_by_key(|&name| {

@@ -62,7 +62,7 @@ impl Review {
         }
         let mut known = BTreeSet::new();
         risks.retain(|risk| known.insert(risk.text.clone()));
-        let changes = applied.map(|it| settings::changes(it, next)).unwrap_or_default();
+        let changes = applied.map_or_default(|it| settings::changes(it, next));
         let marked = |change: SettingChange| {
             let mark = risks.iter().find(|it| it.concerns(&change.key)).map(|it| it.mark);
             MarkedChange { change, mark }
@@ -142,7 +142,7 @@ impl MarkedChange {
         };
         let unset = default.map_or_else(|| "unset".to_owned(), |it| format!("{it} (default)"));
         let (from, to) = (from.as_ref().unwrap_or(&unset), to.as_ref().unwrap_or(&unset));
-        let mark = self.mark.map(|it| format!("  ({})", it.name())).unwrap_or_default();
+        let mark = self.mark.map_or_default(|it| format!("  ({})", it.name()));
         format!("  {sign} {key}: {from} -> {to}{mark}\n")
     }
 }
@@ -158,7 +158,7 @@ pub fn older_base<'a>(
 ) -> Option<u64> {
     let earlier: Vec<_> = earlier.collect();
     let running = earlier.iter().find(|it| Some(it.0) == rolled_back_to);
-    let mut failed = running.map(|it| settings::differing(it.1, current)).unwrap_or_default();
+    let mut failed = running.map_or_default(|it| settings::differing(it.1, current));
     failed.retain(|key| settings::needs_restart(key));
     let differing = |other: &str| &settings::differing(text, other) - &failed;
     let edits = differing(current);

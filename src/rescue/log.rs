@@ -226,7 +226,7 @@ impl Log {
     /// Takes the log that raft would elect, and fills its gaps from the others.
     pub(crate) fn merge(&mut self, mut logs: Vec<MemberLog>) -> Result<(), RescueError> {
         logs.sort_by_key(|it| Reverse(it.end()));
-        self.dir = logs.first().map(|it| it.dir.clone()).unwrap_or_default();
+        self.dir = logs.first().map_or_default(|it| it.dir.clone());
         self.ends =
             logs.iter().rev().filter_map(|it| Some((it.identity?.node_id, it.end()))).collect();
         let mut merged: BTreeMap<u64, (Logged, usize)> = BTreeMap::new();

@@ -158,11 +158,11 @@ pub fn keys_of(text: &str, name: &str) -> BTreeSet<String> {
     let keys = |node: &dyn TableLike| node.iter().map(|(key, _)| key.to_owned()).collect();
     match document.get("node") {
         Some(Item::ArrayOfTables(nodes)) => {
-            nodes.iter().find(|node| is_it(*node)).map(|node| keys(node)).unwrap_or_default()
+            nodes.iter().find(|node| is_it(*node)).map_or_default(|node| keys(node))
         }
         Some(Item::Value(Value::Array(nodes))) => {
             let mut tables = nodes.iter().filter_map(Value::as_inline_table);
-            tables.find(|node| is_it(*node)).map(|node| keys(node)).unwrap_or_default()
+            tables.find(|node| is_it(*node)).map_or_default(|node| keys(node))
         }
         _ => BTreeSet::new(),
     }
@@ -195,7 +195,7 @@ fn carry_out(document: &mut DocumentMut, list: &str, edit: &Edit) -> Result<(), 
 
 fn names(document: &DocumentMut, list: &str) -> Result<Vec<String>, EditError> {
     let name = |node: &dyn TableLike| {
-        node.get("name").and_then(Item::as_str).map(ToOwned::to_owned).unwrap_or_default()
+        node.get("name").and_then(Item::as_str).map_or_default(ToOwned::to_owned)
     };
     match document.get(list) {
         Some(Item::ArrayOfTables(nodes)) => Ok(nodes.iter().map(|node| name(node)).collect()),

@@ -84,7 +84,7 @@ pub(crate) fn draft(
         client.listen.iter_mut().chain(&mut client.advertise).for_each(|url| url.value.tls = true);
     }
     let peer = urls(PEER, section, context, host.as_ref(), report);
-    let named = name.as_ref().map(|name| name.value.clone()).unwrap_or_default();
+    let named = name.as_ref().map_or_default(|name| name.value.clone());
     let data_dir = paths::path(section, "data-dir", context.base).unwrap_or_else(|| {
         let location = name.as_ref().map_or(&section.span, |name| &name.span);
         Located::new(context.dir.join(&named), location.clone())
@@ -92,7 +92,7 @@ pub(crate) fn draft(
     let wal_dir = paths::path(section, "wal-dir", context.base);
     let binary = paths::binary(section, context.base).unwrap_or_else(|| context.binary.clone());
     let mut resolved = flags::resolve(section, context.defaults, report);
-    let at = host.as_ref().map(|host| host.value.to_string()).unwrap_or_default();
+    let at = host.as_ref().map_or_default(|host| host.value.to_string());
     let own_tls = context.tls.of_node(section, context.base, report);
     resolved.extend(own_tls.flags_of(&named, &at));
     let mut environment = flags::environment(section, context.defaults, report);

@@ -82,7 +82,7 @@ pub(crate) fn legal_name_with(
         return Some(text.to_owned());
     }
     let reason = format!("{text:?} is not a valid {key}");
-    let extra = extra.map(|it| format!("`{it}`, ")).unwrap_or_default();
+    let extra = extra.map_or_default(|it| format!("`{it}`, "));
     let remedy = format!(
         "use at most {NAME_BYTES_MAX} letters, digits, {extra}`.`, `_` and `-`, starting with a letter or digit"
     );

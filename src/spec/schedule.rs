@@ -103,7 +103,7 @@ pub(crate) fn next_time(
             }
         }
     };
-    next().map(SystemTime::from).ok_or(ScheduleError::Never)
+    next().and_then(|due| SystemTime::try_from(due).ok()).ok_or(ScheduleError::Never)
 }
 
 /// Other dialects are rejected with advice instead of translated, because older agents must read
@@ -191,6 +191,12 @@ mod tests {
         let hourly = "30 * * * * Europe/Berlin";
         assert_eq!(runs(hourly, "2027-03-28T00:00", 3), "28T00:30 28T01:30 28T02:30");
         assert_eq!(runs(hourly, "2027-10-31T00:00", 3), "31T00:30 31T01:30 31T02:30");
+    }
+
+    #[test]
+    fn the_last_day_of_the_month_includes_december() {
+        assert_eq!(runs("0 2 L * *", "2027-11-01T00:00", 4), "30T02:00 31T02:00 31T02:00 29T02:00");
+        assert_eq!(runs("0 2 * * 5L", "2027-11-01T00:00", 3), "26T02:00 31T02:00 28T02:00");
     }
 
     #[test]

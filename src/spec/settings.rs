@@ -117,7 +117,7 @@ fn written(source: &Path, text: &str) -> Settings {
     for table in Table::ALL {
         let mut sections = vec![(table.name().to_owned(), raw.section(table))];
         for section in lists.iter().filter(|it| it.0 == table).flat_map(|it| it.1) {
-            let name = section.text("name").map(|it| it.value).unwrap_or_default();
+            let name = section.text("name").map_or_default(|it| it.value);
             let name = if name.contains('.') { format!("{name:?}") } else { name.to_owned() };
             sections.push((format!("{}.{name}", table.name()), section));
         }

@@ -93,7 +93,7 @@ impl Alarms {
         let kind = AlarmType::try_from(member.alarm);
         let row_key = || Bytes::from(member.encode_to_vec());
         let alarms = match AlarmAction::try_from(request.action) {
-            Ok(AlarmAction::Get) => kind.map(|kind| self.of_kind(kind)).unwrap_or_default(),
+            Ok(AlarmAction::Get) => kind.map_or_default(|kind| self.of_kind(kind)),
             // An unknown alarm type would make a Go member panic. Here it has no effect.
             Ok(AlarmAction::Activate) => match kind {
                 Ok(AlarmType::None) | Err(_) => Vec::new(),

@@ -107,7 +107,7 @@ impl Auth {
         let store = self.store.read();
         let permitted = store.permitted.get(user);
         let is_limited = store.enabled && !permitted.is_some_and(|it| it.everything);
-        Readable(is_limited.then(|| permitted.map(|it| it.read.clone()).unwrap_or_default()))
+        Readable(is_limited.then(|| permitted.map_or_default(|it| it.read.clone())))
     }
 
     /// Whether authentication is enabled.

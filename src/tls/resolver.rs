@@ -25,7 +25,7 @@ static FORWARD: Cache<String, Vec<IpAddr>> = Cache::new(|name| {
     let found = dns_lookup::getaddrinfo(Some(name), None, Some(hints))?;
     Ok(found.flatten().map(|it| it.sockaddr.ip()).collect())
 });
-static REVERSE: Cache<IpAddr, String> = Cache::new(|address| Ok(dns_lookup::lookup_addr(address)?));
+static REVERSE: Cache<IpAddr, String> = Cache::new(dns_lookup::lookup_addr);
 
 /// Resolves `HOST:PORT`. Call this first to keep a slow lookup out of a connection's timeout.
 ///

@@ -118,7 +118,7 @@ pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
     let source = Source { disk, dir, segments: &names, synced: true };
     let outcome = name::check_consecutive(dir, &names)
         .and_then(|()| read::read_noting(source, &mut progress, &mut |record| sums.take(record)));
-    let last = names.last().map(|name| dir.join(name.to_string())).unwrap_or_default();
+    let last = names.last().map_or_default(|name| dir.join(name.to_string()));
     found.segments = segment_reports(dir, &names, &progress);
     found.judgement = match outcome {
         Err(error) => classify(&error),

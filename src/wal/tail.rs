@@ -54,6 +54,6 @@ fn read_from(
     let source = Source { disk, dir, segments, synced };
     let mut collector = Collector::new(from);
     let end = read::read(source, &mut |record| collector.take(record))?;
-    let last = segments.last().map(|name| dir.join(name.to_string())).unwrap_or_default();
+    let last = segments.last().map_or_default(|name| dir.join(name.to_string()));
     Ok((collector.finish(source, &end)?, last, end.offset))
 }

@@ -68,7 +68,7 @@ impl Segment {
                     continue;
                 }
                 let computed = before.map(|it| crc32c::crc32c_append(it, &record.payload));
-                Some(record).filter(|_| computed == crc).and_then(decode)
+                (computed == crc).then_some(record).and_then(decode)
             } else {
                 let step = widen(LENGTH_BYTES);
                 at = match self.next_nonzero(at) {

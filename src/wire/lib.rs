@@ -33,21 +33,81 @@ macro_rules! package {
     };
 }
 
-package!(/** raft messages, entries and configuration changes. */ raftpb, "raftpb");
-package!(/** Records of the write-ahead log. */ walpb, "walpb");
-package!(/** Envelope of a `.snap` file. */ snappb, "snappb");
-package!(/** API v2 requests as logged. */ v2pb, "v2pb");
-package!(/** Key-value pairs and events. */ mvccpb, "mvccpb");
-package!(/** Users, roles, permissions. */ authpb, "authpb");
-package!(/** Stored leases and their forwarding. */ leasepb, "leasepb");
-package!(/** Membership requests of the log. */ membershippb, "membershippb");
-package!(/** The v3 client API and the raft log's request envelope. */ etcdserverpb, "etcdserverpb");
-package!(/** The lock service. */ v3lockpb, "v3lockpb");
-package!(/** The election service. */ v3electionpb, "v3electionpb");
-package!(/** The health service of gRPC. */ healthpb, "grpc.health.v1");
-package!(/** Traces for an OpenTelemetry collector. */ otlp, "opentelemetry.proto.collector.trace.v1");
-package!(/** The API of the agents. */ agentpb, "agentpb");
-package!(/** The format of backup deltas. */ backuppb, "backuppb");
+package!(
+    /** raft messages, entries and configuration changes. */
+    raftpb,
+    "raftpb"
+);
+package!(
+    /** Records of the write-ahead log. */
+    walpb,
+    "walpb"
+);
+package!(
+    /** Envelope of a `.snap` file. */
+    snappb,
+    "snappb"
+);
+package!(
+    /** API v2 requests as logged. */
+    v2pb,
+    "v2pb"
+);
+package!(
+    /** Key-value pairs and events. */
+    mvccpb,
+    "mvccpb"
+);
+package!(
+    /** Users, roles, permissions. */
+    authpb,
+    "authpb"
+);
+package!(
+    /** Stored leases and their forwarding. */
+    leasepb,
+    "leasepb"
+);
+package!(
+    /** Membership requests of the log. */
+    membershippb,
+    "membershippb"
+);
+package!(
+    /** The v3 client API and the raft log's request envelope. */
+    etcdserverpb,
+    "etcdserverpb"
+);
+package!(
+    /** The lock service. */
+    v3lockpb,
+    "v3lockpb"
+);
+package!(
+    /** The election service. */
+    v3electionpb,
+    "v3electionpb"
+);
+package!(
+    /** The health service of gRPC. */
+    healthpb,
+    "grpc.health.v1"
+);
+package!(
+    /** Traces for an OpenTelemetry collector. */
+    otlp,
+    "opentelemetry.proto.collector.trace.v1"
+);
+package!(
+    /** The API of the agents. */
+    agentpb,
+    "agentpb"
+);
+package!(
+    /** The format of backup deltas. */
+    backuppb,
+    "backuppb"
+);
 
 /// Descriptors of the client API, as an encoded `google.protobuf.FileDescriptorSet` with imports.
 /// The `google.api.http` options give each method's path in the JSON gateway.

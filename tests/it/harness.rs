@@ -35,7 +35,6 @@ pub(crate) mod values;
 pub(crate) mod wait;
 
 /// Prints a line to the test's output.
-#[expect(clippy::print_stderr, reason = "seeds and results are printed")]
 pub(crate) fn note(line: &str) {
     eprintln!("{line}");
 }

@@ -68,6 +68,6 @@ fn connect(node: &Node, authorities: &Path, identity: Option<CertificateFiles>) 
 /// Waits until a member answers a linearizable read over TLS.
 async fn serving(node: &Node, client: &Client) -> Result<()> {
     let ready = wait::until(READY, "the member answers over TLS", async || client.health().await);
-    let output = || node.process.as_ref().map(Process::log_tail).unwrap_or_default();
+    let output = || node.process.as_ref().map_or_default(Process::log_tail);
     ready.await.map(drop).with_context(output)
 }

@@ -41,7 +41,6 @@ fn panicked(message: &str) -> Result<Output> {
 }
 
 /// Asserts that `scenario` records one violation for each of the `expected` texts, and no other.
-#[expect(clippy::panic, reason = "a child process supplies a real panic")]
 fn assert_records(expected: &[&str], scenario: fn() -> Result<()>) -> Result<()> {
     match env::var(ROLE).as_deref() {
         Ok("scenario") => return scenario(),

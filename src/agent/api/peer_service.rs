@@ -330,7 +330,7 @@ impl PeerService {
 
 /// The `refused` field of a response: empty on success.
 fn refusal_text(result: Result<(), impl std::error::Error + 'static>) -> String {
-    result.err().map(|error| ErrorChain(&error).to_string()).unwrap_or_default()
+    result.err().map_or_default(|error| ErrorChain(&error).to_string())
 }
 
 fn hosts(contacts: &[Contact]) -> impl Iterator<Item = &str> {

@@ -228,7 +228,7 @@ impl Agent for Service {
         let call = request.into_inner();
         let found = succession::observe(&self.router.cluster, &call).await?;
         let refused = succession::check_lost_hosts(&found, &call).await.err();
-        let refused = refused.map(|error| error.to_string()).unwrap_or_default();
+        let refused = refused.map_or_default(|error| error.to_string());
         found.answer(refused).map(Response::new)
     }
 

@@ -48,12 +48,12 @@ impl Log {
         let mut file =
             OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
         // A crash or a full disk may have left an incomplete line.
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         match file.metadata()?.len().checked_sub(1) {
             Some(offset) => file.read_exact_at(&mut last, offset)?,
             None => RealDisk.sync_dir(directory)?,
         }
-        let separator = if last == [b'\n'] { "" } else { "\n" };
+        let separator = if last == *b"\n" { "" } else { "\n" };
         file.write_all([separator, lines].concat().as_bytes())?;
         file.sync_data()
     }

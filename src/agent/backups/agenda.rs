@@ -271,7 +271,7 @@ mod tests {
         let mut at = at(&record, &hourly, 0);
         for _ in 0..9 {
             agenda.ended(false, at.now);
-            let pause = agenda.failed.map(|(_, pause)| pause).unwrap_or_default();
+            let pause = agenda.failed.map_or_default(|(_, pause)| pause);
             assert_eq!(agenda.next(at, &[Reason::Gap]), []);
             at.now += pause;
             assert_eq!(agenda.next(at, &[]), [(Job::Take, Rival::None)]);

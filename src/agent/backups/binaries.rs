@@ -67,7 +67,7 @@ pub(super) async fn maintain(cluster: &Arc<AgentContext>, to: &Destination) {
         for path in paths {
             let copy = copies.entry(path.clone()).or_default();
             let result = Box::pin(copy.update(cluster, &spec, to, &path)).await;
-            let sha256 = copy.file.as_ref().map(|it| it.1.clone()).unwrap_or_default();
+            let sha256 = copy.file.as_ref().map_or_default(|it| it.1.clone());
             reports.push(BinaryReport {
                 digest: BinaryDigest { path, architecture: architecture().to_owned(), sha256 },
                 is_stored: matches!(result, Ok(true)),

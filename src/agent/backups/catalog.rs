@@ -234,7 +234,7 @@ pub(super) fn other_hosts(cluster: &AgentContext) -> Vec<String> {
 /// A client for another host of the cluster.
 pub(super) fn agent_of(cluster: &AgentContext, host: &str) -> Result<AgentClient<Channel>, Status> {
     let spec = cluster.spec().ok().flatten();
-    let hosts = spec.as_ref().map(|spec| cluster.hosts(spec)).unwrap_or_default();
+    let hosts = spec.as_ref().map_or_default(|spec| cluster.hosts(spec));
     let is_known = cluster.host.name() != Some(host) && hosts.iter().any(|it| it == host);
     let address = cluster.host.address_of(host, spec.as_deref()).filter(|_| is_known);
     let (group, address) =

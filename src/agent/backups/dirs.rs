@@ -171,7 +171,7 @@ impl BackupDirs {
     /// Names a store in a message. A directory gets this host's name.
     pub(super) fn location(&self, store: &Store) -> String {
         let host = self.cluster.host.name().filter(|_| store.is_local());
-        format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.dir().display())
+        format!("{}{}", host.map_or_default(|it| format!("{it}:")), store.dir().display())
     }
 
     /// A temporary path that is unique to this host and cluster.

@@ -139,7 +139,7 @@ async fn maintain(cluster: Arc<AgentContext>, to: Destination) {
                 pause = report.stamp.is_none().then(|| backoff.after(pause));
                 (checked, due) = (inputs, Instant::now() + pause.unwrap_or(RECHECK));
                 let mut kits = cluster.backups.kits.lock();
-                let binaries = kits.remove(&to.name()).map(|it| it.binaries).unwrap_or_default();
+                let binaries = kits.remove(&to.name()).map_or_default(|it| it.binaries);
                 kits.insert(to.name(), KitReport { binaries, ..report });
             }
         }

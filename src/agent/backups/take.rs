@@ -123,7 +123,7 @@ pub(super) async fn take(
         None => error,
     })?;
     let (id, bytes, revision) = (manifest.id, manifest.stored.bytes, manifest.facts.revision);
-    let v2 = manifest.facts.v2.map(|content| format!(", with {content}")).unwrap_or_default();
+    let v2 = manifest.facts.v2.map_or_default(|content| format!(", with {content}"));
     let text = format!("backup {id} created: revision {revision}, {}{v2}", shown_bytes(bytes));
     Ok(Taken { id, text, faults })
 }

@@ -58,7 +58,7 @@ impl Periodic for Uploads {
     const PERIOD: Duration = POLL_INTERVAL;
 
     async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
-        let urls = desired(cluster).map(|desired| desired.stores).unwrap_or_default();
+        let urls = desired(cluster).map_or_default(|desired| desired.stores);
         self.0.retain(|url, _| urls.contains(url));
         cluster.backups.uploads.lock().retain(|url, _| urls.contains(url));
         cluster.backups.store_listings.lock().retain(|url, _| urls.contains(url));

@@ -112,7 +112,7 @@ pub(super) fn entries(
 /// The serial numbers in this host's revocation list, which outlives the agent's state.
 fn listed_here(cluster: &AgentContext) -> Vec<String> {
     let dir = cluster.group.as_ref().and_then(|group| certificate_dirs::of_file(&group.file));
-    dir.map(issuer::revoked_serials).unwrap_or_default()
+    dir.map_or_default(issuer::revoked_serials)
 }
 
 /// The warning for `status`, once commits have failed for [`FAILING_MAX`] without a success.

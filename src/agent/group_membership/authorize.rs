@@ -367,7 +367,7 @@ mod tests {
         ];
         for (call, needed) in calls {
             for role in [Role::Reader, Role::Operator, Role::Agent] {
-                let host = Some("h1".to_owned()).filter(|_| role == Role::Agent);
+                let host = (role == Role::Agent).then(|| "h1".to_owned());
                 let caller = Caller { name: "ann".to_owned(), role: Some(role), host };
                 let may = caller.may(call, &|_| Membership::Member).is_ok();
                 assert_eq!(may, role >= needed, "{role} {call}");

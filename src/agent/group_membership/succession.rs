@@ -136,7 +136,7 @@ pub(crate) async fn observe(
         if is_led(cluster).await { GroupAction::Majority } else { evaluate(&voters, &further) };
     let spec = cluster.spec().ok().flatten();
     let mut awaited: Vec<String> =
-        spec.map(|spec| form_group::hosts(&spec).into_iter().collect()).unwrap_or_default();
+        spec.map_or_default(|spec| form_group::hosts(&spec).into_iter().collect());
     awaited.retain(|host| !voters.values().any(|(known, _)| known == host));
     Ok(AgentPoll { own, group: number, addresses, voters, verdict, awaited })
 }

@@ -17,7 +17,7 @@ fn most_complete(recovery: &Recovery) -> Option<(MemberId, LogPosition)> {
 fn describe(recovery: &Recovery, member: MemberId, log: LogPosition) -> String {
     let (node, end) = (name(&recovery.request, member), log.last.index);
     let host = recovery.request.voters.get(&member).map(|it| &it.host).filter(|it| !it.is_empty());
-    let host = host.map(|host| format!(" on {host}")).unwrap_or_default();
+    let host = host.map_or_default(|host| format!(" on {host}"));
     format!("that of {node}{host}, whose log ends at entry {end}")
 }
 

@@ -77,7 +77,7 @@ impl Outlook {
         let estimate =
             seed.and_then(|seed| Some(sources.estimate(marked_revision(preview, seed)?)));
         let mut expected_revision = estimate.as_ref().map(|it| it.revision);
-        let mut objections = estimate.map(|it| it.objections).unwrap_or_default();
+        let mut objections = estimate.map_or_default(|it| it.objections);
         if let Some(seed @ Seed { node, key_error: Some(error), .. }) = seed
             && marked_revision(preview, seed) < expected_revision
         {

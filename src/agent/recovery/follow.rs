@@ -161,7 +161,7 @@ pub(super) fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
 }
 
 fn abandoned(recovery: &Recovery) -> String {
-    let why = recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
+    let why = recovery.timeline.last().map_or_default(|reported| reported.text.as_str());
     if recovery.phase == Phase::Failed {
         return format!("{why}. Run `etcd-manager status` for the next step");
     }

@@ -434,7 +434,7 @@ fn voter(
     };
     VoterView {
         node: name(request, member),
-        host: location.map(|location| location.host.clone()).unwrap_or_default(),
+        host: location.map_or_default(|location| location.host.clone()),
         member: member.to_string(),
         class: VoterClass::of(&class),
         reason: reason.to_owned(),

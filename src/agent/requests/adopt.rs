@@ -246,7 +246,7 @@ async fn members(
         host::check_login(host, &member.node, trusted.as_ref(), spec.auth.as_ref()).await?;
     }
     let dir = member.node.flags.get("peer-crl-file").and_then(|file| Path::new(file).parent());
-    let revoked = dir.map(tls::issuer::revoked_serials).unwrap_or_default();
+    let revoked = dir.map_or_default(tls::issuer::revoked_serials);
     Ok((member.members.map_err(AdoptError::MemberList)?, revoked))
 }
 

@@ -145,7 +145,7 @@ fn spec_change(state: &ControlState, after_revision: u64, details: &str) -> Opti
     let (revision, text) = later.find(|(_, text)| details.starts_with(&spec_digest(text)))?;
     let keys = all.get(&(revision - 1)).map(|before| spec::settings::differing(before, text));
     let keys = keys.filter(|it| !it.is_empty()).map(|it| Vec::from_iter(it).join(" "));
-    let changed = keys.map(|keys| format!(", changes {keys}")).unwrap_or_default();
+    let changed = keys.map_or_default(|keys| format!(", changes {keys}"));
     Some(format!(", revision {revision}{changed}"))
 }
 

@@ -383,7 +383,7 @@ fn why_cancelled(state: &ControlState, drain: &Drain) -> String {
         .rev()
         .filter(|it| it.kind == EventKind::Drain && it.what.ends_with(&of_host));
     let cause = own.take_while(|it| !it.what.starts_with("drain")).last();
-    let cause = cause.map(|event| format!(" ({})", event.why)).unwrap_or_default();
+    let cause = cause.map_or_default(|event| format!(" ({})", event.why));
     format!("the drain was cancelled{cause}; see `etcd-manager events`")
 }
 

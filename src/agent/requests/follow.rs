@@ -240,8 +240,7 @@ async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
         if is_over || state.goal_number > goal {
             return;
         }
-        let failed =
-            router.interrupt(goal).await.err().map(|error| error.to_string()).unwrap_or_default();
+        let failed = router.interrupt(goal).await.err().map_or_default(|error| error.to_string());
         if failed != reported {
             tracing::info!(
                 "cannot tell the leader agent that request {goal} was interrupted: {failed}"

@@ -22,7 +22,7 @@ pub(crate) fn of<T>(cluster: &AgentContext, request: &Request<T>) -> String {
         let user = User::from_uid(Uid::from_raw(peer.uid())).ok().flatten();
         let user = user.map_or_else(|| peer.uid().to_string(), |user| user.name);
         let claim = peer.pid().and_then(sudo_user);
-        let claim = claim.map(|name| format!(" (claimed: sudo by {name})")).unwrap_or_default();
+        let claim = claim.map_or_default(|name| format!(" (claimed: sudo by {name})"));
         format!("user {user}{}{claim}", on_host(cluster))
     } else {
         let named = request.metadata().get_bin(REQUESTER).and_then(|value| value.to_bytes().ok());
@@ -54,7 +54,7 @@ fn over_tcp(caller: Option<&Caller>, named: Option<String>) -> String {
 }
 
 fn on_host(cluster: &AgentContext) -> String {
-    cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default()
+    cluster.host.name().map_or_default(|host| format!(" on {host}"))
 }
 
 /// `SUDO_USER` of a process. Any process can set it, so it is only a claim.

@@ -198,8 +198,8 @@ impl Node {
                     LogState::Intact(LogPosition { term: last.term, commit: last.index, last })
                 }
             },
-            applied: self.disk.member.map(|it| it.last.index).unwrap_or_default(),
-            configurations: record.map(|it| it.configurations.clone()).unwrap_or_default(),
+            applied: self.disk.member.map_or_default(|it| it.last.index),
+            configurations: record.map_or_default(|it| it.configurations.clone()),
             mark: (self.revision > 0).then(|| HighWater {
                 revision: base::Revision::new(self.revision),
                 ..HighWater::default()

@@ -23,7 +23,7 @@ pub(super) fn add_comparison(
     let now = if spec.running.windows.is_empty() { "" } else { " --now" };
     let has_quorum = report.quorum.tolerance >= 0;
     let warning = |(node, divergence): (&String, &Divergence)| {
-        let finding = divergence.finding.map(|it| format!("; {it}")).unwrap_or_default();
+        let finding = divergence.finding.map_or_default(|it| format!("; {it}"));
         let command = format!("`etcd-manager member replace {node}{now}`");
         let next = if !has_quorum {
             "It cannot be replaced without a quorum, and a recovery does not use its data"

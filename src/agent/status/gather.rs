@@ -201,9 +201,9 @@ fn hosts(
         let mut nodes = spec.nodes.iter().filter(|it| it.host == answer.host);
         HostReport {
             host: answer.host.clone(),
-            address: agent.map(|(_, agent)| agent.address.clone()).unwrap_or_default(),
+            address: agent.map_or_default(|(_, agent)| agent.address.clone()),
             agent: agent.map(|(member, _)| format!("{member:x}")),
-            version: agent.map(|(_, agent)| agent.build.clone()).unwrap_or_default(),
+            version: agent.map_or_default(|(_, agent)| agent.build.clone()),
             entry_version: agent.map_or(0, |(_, agent)| agent.entry_version),
             role: match agent {
                 None => RaftRole::Outside,

@@ -129,7 +129,7 @@ fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>
         member.client_urls.clone_from(&node.advertise_client_urls);
         member.peer_urls.clone_from(&node.advertise_peer_urls);
         let log = || spec.log_path(&node.name).display().to_string();
-        member.log = member.log.take().or_else(|| Some(log()).filter(|_| !member.adopted));
+        member.log = member.log.take().or_else(|| (!member.adopted).then(log));
         let data_dir = || node.data_dir.display().to_string();
         member.data_dir = member.data_dir.take().or_else(|| Some(data_dir()));
     }

@@ -29,8 +29,7 @@ pub(super) fn recovery_note(
     now_ms: u64,
 ) -> Option<Problem> {
     if let Some(recovery) = &state.recovery {
-        let last =
-            recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
+        let last = recovery.timeline.last().map_or_default(|reported| reported.text.as_str());
         let (id, phase) = (recovery.id, recovery.phase.as_str());
         let text = format!(
             "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"

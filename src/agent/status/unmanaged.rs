@@ -38,7 +38,7 @@ pub(super) fn describe(
         "this agent has lost its state, and does not manage {}. The cluster {condition}",
         report.unmanaged.join(", ")
     );
-    let members = serving.map(|(_, members)| members.as_slice()).unwrap_or_default();
+    let members = serving.map_or_default(|(_, members)| members.as_slice());
     if let Some((found, _)) = serving {
         let voters = members.iter().filter(|member| !member.learner).count();
         report.quorum.voters = u32::try_from(voters).unwrap_or(u32::MAX);

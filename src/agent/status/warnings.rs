@@ -105,7 +105,7 @@ pub fn warnings_from_api(members: &[MemberReport]) -> Vec<Problem> {
 }
 
 pub(super) fn offboarding(run: &control::Offboarding) -> Problem {
-    let whose = run.name.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
+    let whose = run.name.as_ref().map_or_default(|name| format!(" of {name}"));
     let text = format!("the offboarding{whose} is unfinished, so old secrets may still work");
     let remedy = format!(
         "ask {} to finish it in the same directory. If that is lost, run `etcd-manager offboard` from the start",
@@ -184,7 +184,7 @@ pub(super) fn unfinished_url_change(plan: &Plan) -> Option<Problem> {
 fn full(member: &MemberReport) -> Option<Problem> {
     let free =
         member.disk_free_bytes.filter(|it| *it < FREE_MIN.max(member.db_bytes.unwrap_or(0)))?;
-    let size = member.db_bytes.map(|bytes| shown_bytes(bytes) + " ").unwrap_or_default();
+    let size = member.db_bytes.map_or_default(|bytes| shown_bytes(bytes) + " ");
     let text = format!("low disk space ({} free)", shown_bytes(free));
     let remedy = format!(
         "free some space. Snapshots and defragmentation need space for a copy of its {size}database, and a recovery for up to three (docs/changes/disks.md)"

@@ -87,7 +87,7 @@ impl<'a> RowWriter<'a> {
         let after = has_pieces.then(|| pieces::after_pieces(last));
         let end = after.as_ref().map_or(Bound::Included(last), |it| Bound::Excluded(&it[..]));
         let (mut keys, mut count, mut bytes) = (keys.iter().copied().peekable(), 0, 0);
-        self.table.retain_in::<&[u8], _>((Bound::Included(first), end), |key, value| {
+        self.table.retain_in((Bound::Included(first), end), |key, value| {
             let row = pieces::row_key(bucket, key);
             while keys.next_if(|key| *key < row).is_some() {}
             if keys.peek() != Some(&row) {

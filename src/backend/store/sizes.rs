@@ -1,7 +1,9 @@
 //! The backend's own table, with the format version and the space that the rows need. It is updated
 //! in the same transaction as the rows.
 
-use redb::{Database, ReadableDatabase, TableDefinition, TableError, WriteTransaction};
+use redb::{
+    Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction,
+};
 
 use crate::{
     Format,

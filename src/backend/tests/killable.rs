@@ -25,7 +25,7 @@ impl Killable {
 
     fn change(&self) -> io::Result<()> {
         self.left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
             .map_err(|_left| io::Error::other("killed"))?;
         Ok(())
     }

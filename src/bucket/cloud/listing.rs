@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use quick_xml::{Reader, escape::unescape, events::Event};
 
 /// The elements of S3, Google and Azure that hold one entry, and those in them that hold its key.
-const ENTRIES: [&[u8]; 4] = [b"Contents", b"CommonPrefixes", b"Blob", b"BlobPrefix"];
-const KEYS: [&[u8]; 3] = [b"Key", b"Prefix", b"Name"];
+const ENTRIES: [&str; 4] = ["Contents", "CommonPrefixes", "Blob", "BlobPrefix"];
+const KEYS: [&str; 3] = ["Key", "Prefix", "Name"];
 
 /// Marks a request as a listing, and collects the keys that were removed from its response.
 #[derive(Debug, Clone, Default)]

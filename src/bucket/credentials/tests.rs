@@ -19,7 +19,7 @@ fn load(text: &str, url: &str, environment: &[(&str, &str)]) -> Result<String, S
         disk::replace(&disk, path.as_ref(), text.as_bytes()).unwrap();
     }
     let variables = environment.iter().map(|(name, value)| (name.into(), value.into())).collect();
-    let file = Some(Path::new("/f")).filter(|_| !text.is_empty());
+    let file = (!text.is_empty()).then_some(Path::new("/f"));
     let loaded = Credentials::load(&url.parse()?, &disk, file, &variables);
     let settings = loaded.map_err(|error| error.to_string())?.settings;
     Ok(settings.iter().map(|it| format!("{}={}", it.name, it.value)).collect::<Vec<_>>().join(" "))

@@ -27,7 +27,7 @@ fn reference(command: &clap::Command, parent: &str) -> String {
         return String::new();
     }
     let title = format!("{parent} {}", command.get_name());
-    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    let about = command.get_about().map_or_default(ToString::to_string);
     let usage = command.clone().render_usage().to_string();
     let usage = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim));
     let mut text = format!("\n## {title}\n\n{about}.\n\n```text\n{}\n```\n", usage.join("\n"));
@@ -90,7 +90,7 @@ fn recover_accepts_a_loss_only_with_a_confirmation() {
 
 /// Checks the examples of `current` and its subcommands. `path` holds the words that invoke it.
 fn check_examples(current: &clap::Command, path: &[&str]) {
-    let help = current.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let help = current.get_after_help().map_or_default(ToString::to_string);
     let lines = help.lines().map(str::trim).filter(|line| line.starts_with("etcd-manager "));
     let examples: Vec<Vec<&str>> = lines.map(|line| line.split(' ').collect()).collect();
     assert!(!examples.is_empty(), "{path:?} has no example");

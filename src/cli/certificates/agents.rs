@@ -79,7 +79,7 @@ impl Agents {
             None => credentials_in(&operator(found, store, except)?),
         };
         let operator = credentials.cert.as_deref().and_then(Path::parent);
-        let operator = operator.map(Path::to_owned).unwrap_or_default();
+        let operator = operator.map_or_default(Path::to_owned);
         let mut reasons = Vec::new();
         for address in &addresses {
             let mut agent = client(&credentials, Target { host: "", address })?;

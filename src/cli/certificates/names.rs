@@ -39,7 +39,7 @@ pub(crate) async fn update(
     let agents = Agents::find(&found, &store, None).await?;
     for host in &agents.hosts {
         let issuer = tls::authority::parse_all(&agents.ask(host).await?.issuer).pop();
-        let names = issuer.map(|it| it.names()).unwrap_or_default();
+        let names = issuer.map_or_default(|it| it.names());
         let removed = only_in(&before, spec, host);
         if !missing_names(spec, host, &names).is_empty()
             || names.iter().any(|it| removed.contains(it))

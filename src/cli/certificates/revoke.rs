@@ -47,7 +47,7 @@ pub(crate) async fn revoke(
             "no certificate is recorded for a user or application named {name:?}; `etcd-manager \
              doctor --verbose` lists the holders. To revoke a host, remove it from the cluster"
         );
-        let caveat = caveat.map(|caveat| format!("\n{caveat}")).unwrap_or_default();
+        let caveat = caveat.map_or_default(|caveat| format!("\n{caveat}"));
         return Err(Failure::new(REFUSED, text + &caveat));
     }
     let own = agents.credentials.cert.as_deref().and_then(|file| leaf(file).ok());

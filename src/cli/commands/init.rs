@@ -259,7 +259,7 @@ fn name_and_hosts(init: &Init, ui: &mut Ui) -> Result<(String, Vec<String>), Fai
 
 fn spec_text(name: &str, hosts: &[String], stock: Option<&Stock>) -> String {
     let version = stock.map_or_else(|| NODE_VERSION.to_owned(), Stock::version_lines);
-    let binary = stock.map(|it| format!("binary = \"{}\"\n", it.binary())).unwrap_or_default();
+    let binary = stock.map_or_default(|it| format!("binary = \"{}\"\n", it.binary()));
     // The agent's own directories are siblings of the cluster's.
     let suffix = if ["agent", "nodes"].contains(&name) { "-cluster" } else { "" };
     let mut text = format!(

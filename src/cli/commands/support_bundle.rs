@@ -140,7 +140,7 @@ async fn gather(survey: &Survey<'_>) -> Contents {
         let dir =
             format!("hosts/{}", if host.is_empty() { "local".to_owned() } else { plain(host) });
         let Some(found) = answer.content else {
-            add(&dir, Err(answer.fault.map(|fault| fault.text).unwrap_or_default()));
+            add(&dir, Err(answer.fault.map_or_default(|fault| fault.text)));
             continue;
         };
         for CollectedFile { name, kind, content } in found.files {

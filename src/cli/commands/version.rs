@@ -44,7 +44,7 @@ pub(crate) async fn run(arguments: &Version, ui: &mut Ui) -> Result<Outcome, Fai
         Ok(report) => (report, None),
         Err(failure) => (None, Some(failure.text)),
     };
-    let (agents, nodes) = report.map(components).unwrap_or_default();
+    let (agents, nodes) = report.map_or_default(components);
     if arguments.output == Output::Json {
         let document = serde_json::json!({
             "version": control::build_name(), "agents": agents, "nodes": nodes, "error": error,

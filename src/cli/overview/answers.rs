@@ -172,9 +172,9 @@ pub(super) fn activity(
             "restore" => "RESTORING",
             _ => "WORKING",
         };
-        let time = since_ms.map(|it| format!(" ({})", elapsed(it, now_ms))).unwrap_or_default();
+        let time = since_ms.map_or_default(|it| format!(" ({})", elapsed(it, now_ms)));
         let step = step.as_ref().filter(|step| *step != title);
-        let step = step.map(|step| format!(": {step}")).unwrap_or_default();
+        let step = step.map_or_default(|step| format!(": {step}"));
         return answer(Level::Busy, label, format!("{title}{time}{step}"));
     }
     if let Some(pause) = &report.paused {

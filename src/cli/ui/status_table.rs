@@ -272,9 +272,7 @@ fn cell(member: &MemberReport, column: &str) -> String {
         "VERSION" => member.version.clone(),
         "PID" => member.pid.map(|pid| pid.to_string()),
         "UPTIME" => member.uptime_s.map(duration),
-        "RESTARTS" => {
-            number(Some(member.restarts).filter(|_| member.state != MemberState::Unknown))
-        }
+        "RESTARTS" => number((member.state != MemberState::Unknown).then_some(member.restarts)),
         _ => None,
     };
     printable(text.as_deref().unwrap_or("-"))
@@ -306,7 +304,7 @@ fn without_cluster(report: &StatusReport) -> String {
 
 fn heading(report: &StatusReport, view: &StatusView) -> String {
     let id = report.cluster_id.as_ref().filter(|_| view.is_wide);
-    let id = id.map(|id| format!(" ({id})")).unwrap_or_default();
+    let id = id.map_or_default(|id| format!(" ({id})"));
     let quorum = report.quorum;
     let survives = match quorum.tolerance {
         ..0 => report.no_quorum_label().to_owned(),

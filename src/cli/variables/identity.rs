@@ -51,7 +51,7 @@ impl Available {
         };
         let leaf =
             own.as_ref().and_then(|it| tls::authority::inspect(&it[1]).ok()?.into_iter().next());
-        let own_name = leaf.map(|it| it.common_name).unwrap_or_default();
+        let own_name = leaf.map_or_default(|it| it.common_name);
         let clients = people.flatten().flatten().filter_map(client).collect();
         Self { clients, own, own_name, needs_user: !spec.accounts.is_empty() }
     }

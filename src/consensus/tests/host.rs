@@ -46,13 +46,13 @@ impl Machine {
 
     pub(super) fn restore(snapshot: &raftpb::Snapshot) -> Self {
         let bytes = snapshot.data.clone().unwrap_or_default();
-        let value = |chunk: &[u8]| u64::from_be_bytes(chunk.try_into().expect("8 bytes"));
+        let value = |chunk: &[u8; 8]| u64::from_be_bytes(*chunk);
         let conf = &snapshot.metadata.conf_state;
         let voters = conf.voters.iter().map(|id| (*id, false));
         Self {
             index: snapshot.metadata.index,
             term: snapshot.metadata.term,
-            values: bytes.chunks_exact(8).map(value).collect(),
+            values: bytes.as_chunks::<8>().0.iter().map(value).collect(),
             members: voters.chain(conf.learners.iter().map(|id| (*id, true))).collect(),
         }
     }

@@ -18,7 +18,7 @@ impl ControlState {
     #[must_use]
     pub fn drained(&self) -> BTreeSet<String> {
         let drain = self.drain.as_ref().filter(|it| it.keeps_nodes_down());
-        drain.map(|it| it.nodes.clone()).unwrap_or_default()
+        drain.map_or_default(|it| it.nodes.clone())
     }
 
     /// Whether the node should be running, given its host's boot ID. R14: after the reboot that a

@@ -110,7 +110,7 @@ impl Layout {
         abandoned: &AbandonedGroup,
     ) -> Result<(), ControlError> {
         let (mut wal, replay, newest) = self.replay(disk)?;
-        let snapshot = newest.map(|snapshot| snapshot.metadata).unwrap_or_default();
+        let snapshot = newest.map_or_default(|snapshot| snapshot.metadata);
         let last = replay.entries.last().map(|entry| (entry.term, entry.index));
         let (last_term, last_index) = last.unwrap_or((snapshot.term, snapshot.index));
         let term = last_term.max(replay.hard_state.term) + 1;

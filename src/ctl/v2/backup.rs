@@ -118,7 +118,7 @@ fn read(snap: &Path, wal: &Path) -> Result<(Option<Snapshot>, Replay), WalError>
         .into_iter()
         .filter(|file| marks.iter().any(|mark| (mark.term, mark.index) == (file.term, file.index)));
     let snapshot = marked.rev().find_map(|file| file.content.ok());
-    let log = wal::read_live(&RealDisk, wal, &snapshot.as_ref().map(mark_of).unwrap_or_default())?;
+    let log = wal::read_live(&RealDisk, wal, &snapshot.as_ref().map_or_default(mark_of))?;
     Ok((snapshot, log))
 }
 

@@ -163,10 +163,7 @@ impl Query {
     }
 
     fn number(self, name: &str, value: Option<u64>) -> Self {
-        self.with(
-            name,
-            &value.filter(|value| *value > 0).map(|value| value.to_string()).unwrap_or_default(),
-        )
+        self.with(name, &value.filter(|value| *value > 0).map_or_default(|value| value.to_string()))
     }
 
     fn read(key: &str, read: &Read) -> Self {
@@ -360,7 +357,7 @@ fn node_json(node: &Value) -> String {
     if node.is_null() {
         return "null".to_owned();
     }
-    let children = node["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let children = node["nodes"].as_array().map_or_default(Vec::as_slice);
     Object::default()
         .always("key", json::string(text(&node["key"])))
         .scalar("dir", &is_directory(node))

@@ -33,7 +33,7 @@ fn mark(data_dir: &Path) -> String {
 pub fn unit_text(launch: &Launch, paths: &DataPaths, environment_file: &Path) -> String {
     let (mark, data_dir) = (mark(&paths.data_dir), paths.data_dir.display());
     let (binary, environment_file) = (launch.binary.display(), environment_file.display());
-    let wal_dir = paths.wal_dir.as_ref().map(|it| format!(" {}", it.display())).unwrap_or_default();
+    let wal_dir = paths.wal_dir.as_ref().map_or_default(|it| format!(" {}", it.display()));
     let user = launch.user.as_deref().unwrap_or("root");
     format!(
         "{mark}

@@ -83,7 +83,7 @@ pub(super) fn of_nodes(
         let mut vitals = Vitals { crashes: node.recent_crashes(), ..Vitals::default() };
         if let Some(run) = node.phase.running().filter(|run| probe.run == Some(run.run)) {
             vitals.ready_for = probe.ready_at.as_ref().map(Instant::elapsed);
-            vitals.read_age = probe.read_at.map(|at| at.elapsed()).unwrap_or_default();
+            vitals.read_age = probe.read_at.map_or_default(|at| at.elapsed());
             vitals.silent_for = probe.silent_for();
             vitals.is_copying = !vitals.silent_for.is_zero() && is_copying(&run.data_dir, now);
         }

@@ -50,7 +50,7 @@ pub fn recovery_request(host: &Host, spec: &ClusterSpec) -> Result<RecoveryReque
         let recorded = || lineage.initial_cluster_of(node).iter().find(|(name, _)| name == node);
         let peer_urls = match spec.node(node) {
             Some(node) => node.advertise_peer_urls.clone(),
-            None => recorded().map(|(_, urls)| urls.clone()).unwrap_or_default(),
+            None => recorded().map_or_default(|(_, urls)| urls.clone()),
         };
         let kept_by = host.host_of(node, Some(spec));
         (member, VoterLocation { node: node.to_owned(), host: kept_by, peer_urls })

@@ -70,7 +70,7 @@ impl AccessLog {
 }
 
 fn requester(request: &InternalRaftRequest) -> Bytes {
-    request.header.as_ref().map(|header| header.username.clone()).unwrap_or_default()
+    request.header.as_ref().map_or_default(|header| header.username.clone())
 }
 
 fn text(bytes: &Bytes) -> String {

@@ -138,7 +138,7 @@ impl InitialCluster {
     /// # Errors
     /// With etcd's texts.
     pub fn verify_advertised(&self, name: &str, advertised: &[String]) -> Result<(), Refusal> {
-        let listed = self.members.get(name).map(Vec::as_slice).unwrap_or_default();
+        let listed = self.members.get(name).map_or_default(Vec::as_slice);
         let missing = |urls: &[String], from: &[String]| -> Vec<String> {
             urls.iter().filter(|url| !from.contains(url)).cloned().collect()
         };

@@ -24,7 +24,7 @@ impl Journal {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(path)?;
-        let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+        let program = std::env::args_os().next().map_or_default(PathBuf::from);
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(Self { socket, path: path.to_owned(), identifier: name })
     }

@@ -29,8 +29,7 @@ impl Line {
     pub(super) fn json(self) -> String {
         let Self { level, time, caller, message, fields } = self;
         let (time, message) = (humantime::format_rfc3339_micros(time), Value::from(message));
-        let caller =
-            caller.map(|it| format!(",\"caller\":{}", Value::from(it))).unwrap_or_default();
+        let caller = caller.map_or_default(|it| format!(",\"caller\":{}", Value::from(it)));
         format!("{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{fields}}}\n")
     }
 
@@ -38,8 +37,8 @@ impl Line {
     pub(super) fn columns(self) -> String {
         let Self { level, time, caller, message, fields } = self;
         let time = humantime::format_rfc3339_micros(time);
-        let caller = caller.map(|it| it + "\t").unwrap_or_default();
-        let fields = fields.strip_prefix(',').map(|it| format!("\t{{{it}}}")).unwrap_or_default();
+        let caller = caller.map_or_default(|it| it + "\t");
+        let fields = fields.strip_prefix(',').map_or_default(|it| format!("\t{{{it}}}"));
         format!("{time}\t{level}\t{caller}{}{fields}\n", message.replace('\n', "\\n"))
     }
 

@@ -69,7 +69,7 @@ impl Ports {
     }
 
     pub(super) fn serve_peers(&self, server: &Arc<Server>) {
-        let raft = server.transport().map(peer::Transport::router).unwrap_or_default();
+        let raft = server.transport().map_or_default(peer::Transport::router);
         let requests = api::peer::router(server);
         let requests = peer::with_short_bodies(requests, server.config().peer_timeouts);
         self.peer_routes.open(raft.merge(requests));

@@ -90,7 +90,7 @@ impl Server {
 
     /// Logs a change that was rejected before it was proposed.
     pub(crate) fn log_denial(&self, op: &str, who: Option<&Identity>, error: &ApiError) {
-        let requester = || who.map(|who| who.user.clone()).unwrap_or_default();
+        let requester = || who.map_or_default(|who| who.user.clone());
         self.accounts.log.denied(op, requester, error, self.clock.now());
     }
 

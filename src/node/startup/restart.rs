@@ -83,7 +83,7 @@ fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Initialized
     let durable = Durable {
         wal,
         snaps,
-        snapshot: newest.map(|snapshot| snapshot.metadata).unwrap_or_default(),
+        snapshot: newest.map_or_default(|snapshot| snapshot.metadata),
         hard_state: replay.hard_state,
         entries: replay.entries,
         applied: Index::new(from),

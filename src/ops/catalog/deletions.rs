@@ -73,7 +73,7 @@ impl Deletions {
         self.close(&directory);
         if self.open.len() == OPEN_RUNS_MAX {
             let stalest = self.open.iter().min_by_key(|(_, run)| run.last_revision);
-            self.close(&stalest.map(|(directory, _)| directory.clone()).unwrap_or_default());
+            self.close(&stalest.map_or_default(|(directory, _)| directory.clone()));
         }
         self.open.insert(directory, single);
     }

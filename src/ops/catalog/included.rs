@@ -172,8 +172,7 @@ pub fn shortfall(catalog: &Catalog, manifest: &Manifest) -> Option<String> {
         None if other.is_some() => "has no included files",
         _ => return None,
     };
-    let advice =
-        other.map(|id| format!(". `backup export --id {id}` has them")).unwrap_or_default();
+    let advice = other.map_or_default(|id| format!(". `backup export --id {id}` has them"));
     Some(format!("backup {} {lack}{advice}", manifest.id))
 }
 

@@ -112,7 +112,7 @@ fn describe(location: &ListedLocation) -> String {
     let dir = location.store.dir().display();
     let Some(last) = latest(location) else { return format!("{dir}  no readable backup") };
     let host = last.job().map_or("unknown", |it| &it.host);
-    let keys = last.keys.map(|keys| format!(", keys: {keys}")).unwrap_or_default();
+    let keys = last.keys.map_or_default(|keys| format!(", keys: {keys}"));
     format!(
         "{dir}  host {host}, member {}, latest backup {}, {}{keys}",
         last.node,

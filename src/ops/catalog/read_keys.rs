@@ -82,7 +82,7 @@ impl<'a> ExactState<'a> {
 
     /// For example `revision 33 (2026-12-23T03:54:01Z)`.
     pub fn describe(&self) -> String {
-        let time = self.at_ms.map(|at_ms| format!(" ({})", timestamp(at_ms))).unwrap_or_default();
+        let time = self.at_ms.map_or_default(|at_ms| format!(" ({})", timestamp(at_ms)));
         format!("revision {}{time}", self.revision)
     }
 
@@ -140,7 +140,7 @@ pub fn scratch(
     bytes: u64,
     environment: &Environment,
 ) -> Result<Scratch, Failure> {
-    let mut all = spec.map(|it| configured_scratch(it, environment)).unwrap_or_default();
+    let mut all = spec.map_or_default(|it| configured_scratch(it, environment));
     all.push(std::env::temp_dir());
     let (disk, needed) = (environment.watched_disk(), bytes.saturating_mul(SCRATCH_FACTOR));
     let chosen = Scratch::choose(&disk, all.clone(), needed, false).or_else(|_| {

@@ -70,9 +70,10 @@ fn moment_from(text: &str, now: SystemTime) -> Result<SystemTime, String> {
         let age = humantime::parse_duration(text.strip_suffix("ago")?.trim()).ok()?;
         now.checked_sub(age).filter(|time| *time >= SystemTime::UNIX_EPOCH)
     };
-    let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
+    let plain =
+        || Some(text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp());
     let time = text.parse::<Timestamp>().ok().or_else(plain);
-    time.map(SystemTime::from).or_else(relative).ok_or_else(|| {
+    time.and_then(|time| SystemTime::try_from(time).ok()).or_else(relative).ok_or_else(|| {
         "expected a time such as \"10m ago\", \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
     })
 }
@@ -221,7 +222,7 @@ fn by_name<'a>(
     let Some(route) = catalog.route_of(id) else {
         let mut copies = catalog.listed_backups().filter(|backup| backup.id == id);
         let damage = copies.find_map(|copy| copy.manifest.as_ref().err());
-        let damage = damage.map(|why| format!(": {why}")).unwrap_or_default();
+        let damage = damage.map_or_default(|why| format!(": {why}"));
         return Err(refuse(
             catalog,
             options,

@@ -295,7 +295,7 @@ mod tests {
         let found = |contexts: &Contexts, host: &str| {
             let (cluster, hosts) = ("prod".to_owned(), vec![host.to_owned()]);
             let spec = HeldSpec { cluster, revision: 0, hosts, port: 1 };
-            contexts.of_cluster(&spec).map(|it| it.name.clone()).unwrap_or_default()
+            contexts.of_cluster(&spec).map_or_default(|it| it.name.clone())
         };
         let mut contexts = Contexts::EMPTY;
         contexts.insert(context("prod", &["a:1"])).unwrap();

@@ -139,7 +139,7 @@ async fn probe_context(context: &Context, tls: &TlsOptions) -> Result<Probed, Fa
     let probed = probe(&routes, tls, context.cluster_name()).await;
     if probed.answers.is_empty() {
         let of = Some(&context.name).filter(|name| !name.is_empty());
-        let of = of.map(|name| format!(" of context {name:?}")).unwrap_or_default();
+        let of = of.map_or_default(|name| format!(" of context {name:?}"));
         let text = format!("no agent{of} answers: {}", probed.reasons().join(", "));
         return Err(probed.rejection().unwrap_or_else(|| Failure::new(NO_AGENT, text)));
     }

@@ -40,7 +40,7 @@ pub(super) fn evaluate(
             Connection::Failed(reason) => Some(reason.as_str()),
             _ => None,
         });
-        let owner = endpoint.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
+        let owner = endpoint.node.as_ref().map_or_default(|node| format!("{node} "));
         let is_drained = endpoint.node.as_ref().is_some_and(|node| drained.contains(node));
         for symptom in symptoms {
             let symptom =

@@ -173,7 +173,7 @@ pub async fn record_reported(
         return;
     }
     let Ok(status) = connect::status(agent).await else { return };
-    let found = reported(&status).map(agreed).unwrap_or_default();
+    let found = reported(&status).map_or_default(agreed);
     match Digests::beside(&spec.source, disk) {
         Ok(mut digests) => digests.record_and_report(found, disk, reporter),
         Err(failure) => reporter.warning(&failure.text),

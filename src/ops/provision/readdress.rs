@@ -156,7 +156,7 @@ impl<'a> Readdress<'a> {
             call(&self.login, host, &Step::Request { host: host.clone() }).await?;
         let (store, before) = (self.store()?, self.old_name(host));
         let obsolete = names_of_host(old, before).unwrap_or_default();
-        let mut names = leaf(&store.issuer_file(before)).map(|it| it.names()).unwrap_or_default();
+        let mut names = leaf(&store.issuer_file(before)).map_or_default(|it| it.names());
         names.retain(|name| !obsolete.contains(name));
         names.extend(names_of_host(self.spec, host).unwrap_or_default());
         let issuer = store.sign_issuer(&request, host, &names)?;

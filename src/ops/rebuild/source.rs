@@ -145,7 +145,7 @@ impl RebuildSource {
         request: &SourceRequest<'_>,
         environment: &Environment,
     ) -> Result<Self, SourceError> {
-        let key_file = request.key_file.map(Path::to_owned).unwrap_or_default();
+        let key_file = request.key_file.map_or_default(Path::to_owned);
         if key_file.metadata().is_ok_and(|it| !it.is_file()) {
             return Err(SourceError::KeyNotAFile(key_file));
         }
@@ -352,7 +352,7 @@ impl Span {
             first: ids().min_by_key(|id| (std::cmp::Reverse(id.epoch), *id))?,
             kit: RebuildKit::default(),
             last: ids().chain(inventory.deltas.iter().map(|(id, _)| id.end)).max()?,
-            recipients: latest.map(|manifest| manifest.recipients.clone()).unwrap_or_default(),
+            recipients: latest.map_or_default(|manifest| manifest.recipients.clone()),
         })
     }
 

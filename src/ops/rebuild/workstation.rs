@@ -219,7 +219,7 @@ impl Recovered {
         // A surviving PKI directory may know of revocations that never reached the backups.
         let old_pki = context.as_ref().and_then(|it| it.pki.as_ref());
         let old = old_pki.and_then(|dir| pki::ledger::Ledger::read(&*environment.disk, dir).ok());
-        let revoked = old.map(|ledger| ledger.revoked_of_people()).unwrap_or_default();
+        let revoked = old.map_or_default(|ledger| ledger.revoked_of_people());
         let mut store = Store::open(environment.disk.clone(), &self.pki, &*environment.clock)?;
         let hosts = if self.pending.is_some() { Hosts::Lost } else { Hosts::Running };
         match self.archive.as_ref().zip(self.kit.ca.as_ref()) {
@@ -272,7 +272,7 @@ impl Recovered {
         if let Some(pending) = &self.pending
             && (is_elsewhere || self.own_text.is_some() && !pending.file().exists())
         {
-            let credentials = old.as_ref().map(Context::credentials).unwrap_or_default();
+            let credentials = old.as_ref().map_or_default(Context::credentials);
             let authorities = parse_all(&self.kit.ca_bundle);
             survivors::check(name, &pending.addresses, &authorities, &[], credentials).await?;
         }

@@ -79,7 +79,7 @@ impl Access {
             RestoreSource::File { facts, .. } => of_file(facts),
             // A log may hold changes that the database lacks.
             RestoreSource::Dir { saved, .. } => {
-                saved.facts.as_ref().filter(|_| !saved.has_log).map(of_file).unwrap_or_default()
+                saved.facts.as_ref().filter(|_| !saved.has_log).map_or_default(of_file)
             }
         }
     }

@@ -38,7 +38,7 @@ impl WriterState {
         name: &str,
         job: Option<&str>,
     ) -> Result<Self, Failure> {
-        let suffix = job.map(|job| format!(".{job}")).unwrap_or_default();
+        let suffix = job.map_or_default(|job| format!(".{job}"));
         let dir = parent.join(format!("writer-{name}{suffix}"));
         Self::open(disk, &dir, name, job).map_err(|error| {
             let dir = dir.display();

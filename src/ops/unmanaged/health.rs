@@ -180,7 +180,7 @@ pub(super) fn finding(problem: &Problem) -> Finding {
         _ => Check::Cluster,
     };
     let finding = if problem.is_failure() { Finding::problem } else { Finding::warning };
-    let remedy = problem.remedy.as_ref().map(ToString::to_string).unwrap_or_default();
+    let remedy = problem.remedy.as_ref().map_or_default(ToString::to_string);
     finding(check, format!("{} [{}]", problem.text, problem.code), remedy)
 }
 
@@ -349,7 +349,7 @@ fn member_report(view: &ClusterView, member: &Member, samples: &[Option<Sample>]
         };
         return MemberReport { health, reason, ..listed };
     };
-    let counters = sample.as_ref().map(|it| it.last.counters).unwrap_or_default();
+    let counters = sample.as_ref().map_or_default(|it| it.last.counters);
     let role = if status.leader == Some(member.id) { RaftRole::Leader } else { RaftRole::Follower };
     let is_outvoted = view.suspects.are_outvoted && view.suspects.members.contains(&member.id);
     MemberReport {

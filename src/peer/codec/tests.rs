@@ -151,8 +151,8 @@ fn a_link_heartbeat_never_reaches_raft() {
 fn lengths_over_the_limit_are_refused_before_anything_is_read() {
     for length in [PEER_MESSAGE_BYTES_MAX + 1, u64::MAX, 1 << 63] {
         let length = length.to_be_bytes();
-        let framed = BytesMut::from(&length[..]);
-        let refused = Decoder::Messages.decode(&mut framed.clone());
+        let mut framed = BytesMut::from(&length[..]);
+        let refused = Decoder::Messages.decode(&mut framed);
         assert!(matches!(refused, Err(FrameError::TooLong { .. })), "{refused:?}");
         for start in [vec![2], [&[1][..], &1_u64.to_be_bytes()[..]].concat()] {
             let mut bytes = BytesMut::from(&start[..]);

@@ -263,7 +263,7 @@ impl<'w> Transaction<'w> {
             // The key existed when the transaction was checked. If the transaction has since
             // deleted it, use an empty value and no lease. A Go member would panic.
             if request.ignore_value {
-                value = current.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
+                value = current.as_ref().map_or_default(|kv| kv.value.clone());
             }
             if request.ignore_lease {
                 lease = current.as_ref().map_or(0, |kv| kv.lease);

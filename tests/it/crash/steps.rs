@@ -82,7 +82,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
         let node = &cluster.nodes[0];
         let kept = wait::until(READY, "the node refuses to start, or serves", || kept(node))
             .await
-            .with_context(|| node.process.as_ref().map(Process::log_tail).unwrap_or_default())?;
+            .with_context(|| node.process.as_ref().map_or_default(Process::log_tail))?;
         if kept < 20 {
             return Ok(());
         }
@@ -92,7 +92,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
 
 /// Counts the surviving keys out of twenty. Returns zero if the member refuses to start.
 async fn kept(node: &Node) -> Result<usize> {
-    let log = node.process.as_ref().map(Process::log).unwrap_or_default();
+    let log = node.process.as_ref().map_or_default(Process::log);
     // redb panics if its file is inconsistent.
     if log.contains(phrases::node::START_FAILED) || log.contains("panicked") {
         return Ok(0);

@@ -109,7 +109,7 @@ pub(super) fn table(rows: &[Row]) -> String {
 pub(super) fn csv(samples: &Samples) -> String {
     let lines = samples.iter().flat_map(|(Key { subject, resource }, samples)| {
         samples.iter().map(move |Sample { at, pid, value }| {
-            let pid = pid.map(|pid| pid.to_string()).unwrap_or_default();
+            let pid = pid.map_or_default(|pid| pid.to_string());
             format!("{subject},{},{:.1},{pid},{value}\n", resource.label(), at.as_secs_f64())
         })
     });

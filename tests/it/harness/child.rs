@@ -105,10 +105,6 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            #[expect(
-                clippy::print_stderr,
-                reason = "a failing test prints the logs of its servers"
-            )]
             {
                 eprintln!("{}", self.log_tail());
             }

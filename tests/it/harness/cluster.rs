@@ -271,7 +271,7 @@ impl Cluster {
             })
             .await
             .with_context(|| format!("member {}", node.name))
-            .with_context(|| node.process.as_ref().map(Process::log_tail).unwrap_or_default())?;
+            .with_context(|| node.process.as_ref().map_or_default(Process::log_tail))?;
         }
         Ok(())
     }

@@ -87,7 +87,7 @@ impl Cluster {
             let mut api = api.clone();
             async move { api.maintenance.status(StatusRequest {}).await }
         });
-        let log = || self.nodes[index].process.as_ref().map(Process::log_tail).unwrap_or_default();
+        let log = || self.nodes[index].process.as_ref().map_or_default(Process::log_tail);
         let status = answer.await.with_context(log)?.into_inner();
         ensure!(status.is_learner == (kind == MemberKind::Learner), "{status:?}");
         Ok(())

@@ -197,7 +197,6 @@ impl Drop for Managed {
         if std::thread::panicking()
             && let Ok(said) = self.run(&["status"])
         {
-            #[expect(clippy::print_stderr, reason = "a failing test shows the cluster's state")]
             {
                 eprintln!("status at the failure:\n{}{}", said.out, said.err);
             }

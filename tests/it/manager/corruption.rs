@@ -336,7 +336,7 @@ async fn a_member_that_fails_its_scrub_stops_and_restarts_with_a_sound_key_space
     let victim = &mut cluster.nodes[2];
     victim.stop()?;
     victim.start_in(&[("EM_SCRUB_INTERVAL".to_owned(), "100ms".to_owned())])?;
-    let log = || victim.process.as_ref().map(Process::log).unwrap_or_default();
+    let log = || victim.process.as_ref().map_or_default(Process::log);
     wait::until_blocking(READY, "a scrub passes", || {
         log().contains(phrases::node::SCRUB_PASSED).then_some(()).ok_or_else(log)
     })?;

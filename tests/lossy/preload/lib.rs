@@ -61,7 +61,10 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
 /// # Safety
 /// As in C.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    let has_mode = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: with these flags, the caller passes a mode.
+    let mode = if has_mode { unsafe { rest.next_arg::<mode_t>() } } else { 0 };
     // SAFETY: the contract is the same.
     unsafe { open64(path, flags, mode) }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn read(cluster: &AgentContext, host: &str) -> Result<AuditResp
         let other_hosts = others.map(|agent| agent.host.clone()).collect();
         let read = timeout(READ_MAX, read_files(cluster)).await;
         let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let error = read.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let error = read.as_ref().err().map_or_default(ToString::to_string);
         let lines = read.unwrap_or_else(|_| pending(cluster));
         return Ok(AuditResponse { host: own.to_owned(), lines, error, other_hosts });
     }

@@ -91,7 +91,7 @@ pub(super) async fn list(
     let Some(scope) = Scope::of(cluster, given) else { return Listed::default() };
     // Read the recorder's position before the files, so that it cannot be ahead of the listing.
     let recorded = cluster.backups.deltas.lock().recorded();
-    let host = cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default();
+    let host = cluster.host.name().map_or_default(|host| format!(" on {host}"));
     let directories = scope.directories.iter().map(|to| async {
         let listed = list_directory(cluster, to, &scope, detail).await;
         let mut listed = listed.unwrap_or_else(|why| Listed {

@@ -190,7 +190,7 @@ impl RemoteFiles for AgentFiles {
         let read = self.call(async move {
             let may_retry = || {
                 retries
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
                     .is_ok()
             };
             let response = loop {

@@ -88,7 +88,7 @@ fn close_gap(state: &mut DeltaState, found: &Coverage, now_ms: u64) -> bool {
 async fn announce_gap(cluster: &AgentContext) {
     let gap = cluster.backups.deltas.lock().gap.clone();
     let Some(gap) = gap.filter(|gap| !gap.is_announced) else { return };
-    let host = cluster.host.name().map(|host| format!(" of host {host}")).unwrap_or_default();
+    let host = cluster.host.name().map_or_default(|host| format!(" of host {host}"));
     let text = format!("the deltas{host} {}", gap.describe());
     tracing::warn!("{text}");
     let entry = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };

@@ -416,14 +416,14 @@ impl Work<'_> {
     /// Records an event and reports the step as done.
     async fn report(&self, member: Option<&Member>, text: String) {
         note(self.cluster, member, text.clone()).await;
-        let whose = member.map(|member| format!("{}: ", member.name)).unwrap_or_default();
+        let whose = member.map_or_default(|member| format!("{}: ", member.name));
         self.progress.step_done(whose + &text).await;
     }
 }
 
 /// Records an event, or logs the failure to do so.
 pub(super) async fn note(cluster: &AgentContext, member: Option<&Member>, text: String) {
-    let node = member.map(|member| member.name.clone()).unwrap_or_default();
+    let node = member.map_or_default(|member| member.name.clone());
     let restarts = member.map_or(0, |member| member.restarts);
     let entry = Entry::Event { node, text: text.clone(), restarts, ended_run: None };
     if let Err(error) = cluster.commit_as_leader(entry).await {

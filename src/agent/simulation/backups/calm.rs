@@ -48,7 +48,7 @@ pub(super) async fn run(operator: &mut Operator) -> bool {
         let lacking = lacking.or_else(|| lacks_kit(&mut world.lock()));
         let mut problems = Vec::new();
         if lacking.is_none() {
-            problems = audit(&world).await.expect("all agents run").problems().clone();
+            problems = audit(&world).await.expect("all agents run").problems();
             problems.retain(|it| !LASTING.contains(&it.code));
             // Deltas are no copies if the bucket has other writes for their revisions.
             let may_differ = world.lock().storage().promises.corrupt_since.is_some();

@@ -14,7 +14,7 @@ const KEYS: u8 = 10;
 
 /// Never returns.
 pub(super) async fn run(world: SharedWorld) {
-    for number in 1.. {
+    for number in 1..=i64::MAX {
         // Some backups must find an idle cluster.
         let is_idle = world.lock().rng.random_ratio(1, 60);
         delay(&world, if is_idle { 10_000..50_000 } else { 100..2000 }).await;

@@ -28,9 +28,7 @@ impl FakeMachine {
         let observation = NodeObservation {
             name: node.name.clone(),
             process: host::simulation::process_fact(&host, &node.name, process),
-            data_dir: Fact::Known(
-                node.data_dir(state.lineage().map(|it| it.epoch).unwrap_or_default()),
-            ),
+            data_dir: Fact::Known(node.data_dir(state.lineage().map_or_default(|it| it.epoch))),
             health: Fact::Known(
                 serving
                     .map_or_else(|| Health::Unhealthy(NO_ANSWER.to_owned()), |_| Health::Healthy),

@@ -129,7 +129,7 @@ impl Referee {
     ) -> Result<&'static str, &'static str> {
         let backups = intact(store);
         // A stale listing hides that the snapshot is missing.
-        let seemingly_intact = stale.map(intact).unwrap_or_default();
+        let seemingly_intact = stale.map_or_default(intact);
         let later = Vec::from_iter(backups.iter().filter(|it| it.id > id));
         let Some(backup) = backups.iter().chain(&seemingly_intact).find(|it| it.id == id) else {
             return Err("invariant 4: a damaged backup is not left to the operator");

@@ -304,7 +304,7 @@ async fn ask(
         format!("agent on {host}: {}{advice}", status.message())
     };
     let name = agent.hello(HelloRequest {}).await.map_err(describe)?.into_inner().host;
-    let trusted = trusted.map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();
+    let trusted = trusted.map_or_default(|file| file.to_string_lossy().into_owned());
     let answer = agent.found(FoundRequest { trusted }).await.map_err(describe)?.into_inner();
     let members: Vec<FoundMember> = serde_json::from_str(&answer.json).map_err(|error| {
         format!("cannot parse the process list from the agent on {host}: {error}")

@@ -145,7 +145,7 @@ pub(super) async fn run(
 
 fn print(created: &Created, ui: &mut Ui) {
     let Created { id, location, keys, included_files, .. } = created;
-    let keys = keys.map(|keys| format!("keys: {keys}, ")).unwrap_or_default();
+    let keys = keys.map_or_default(|keys| format!("keys: {keys}, "));
     let files =
         if *included_files > 0 { format!("files: {included_files}, ") } else { String::new() };
     let encrypted = if created.encrypted { "encrypted" } else { "not encrypted" };

@@ -74,7 +74,7 @@ pub(super) fn finish(
 ) -> Result<(), Failure> {
     let (disk, manifest, file) = (&*environment.disk, route.manifest, out.display().to_string());
     let Some(cluster) = &manifest.unmanaged else { return Ok(()) };
-    let count = manifest.keys.map(|keys| format!(", keys: {keys}")).unwrap_or_default();
+    let count = manifest.keys.map_or_default(|keys| format!(", keys: {keys}"));
     let verified = if route.is_verified { "" } else { ", NOT verified" };
     ui.error(&format!("exported backup {} to {file}{count}{verified}", manifest.id));
     for warning in

@@ -115,7 +115,7 @@ pub(super) async fn run(
 
 fn heading(report: &UsageReport) -> String {
     let point = |Point { revision, at_ms }| {
-        let time = at_ms.map(|at_ms| format!(" at {}", timestamp(at_ms))).unwrap_or_default();
+        let time = at_ms.map_or_default(|at_ms| format!(" at {}", timestamp(at_ms)));
         format!("revision {revision}{time}")
     };
     let age = report.age_ms.map_or_else(

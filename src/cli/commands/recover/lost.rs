@@ -327,8 +327,7 @@ impl<'a> Run<'a> {
     /// The commands that replace the lost nodes. A recovery itself rebuilds those on remaining hosts.
     fn next_commands(&self, plan: &Plan) -> Vec<String> {
         let Job { spec, hosts, file, arguments, .. } = self.job;
-        let file =
-            Some(file.display().to_string()).filter(|_| *file != Path::new(connect::DEFAULT));
+        let file = (*file != Path::new(connect::DEFAULT)).then(|| file.display().to_string());
         let AgentOptions { agent, tls } = arguments.agent_options.clone();
         let key =
             if offline_key::is_needed(self.job.file, &tls) { " --offline-key FILE" } else { "" };

@@ -66,7 +66,7 @@ fn performance_data(report: &StatusReport, now_ms: u64) -> String {
         (report.hosts.len(), report.hosts.iter().filter(|it| it.answers).count());
     let size = report.members.iter().filter_map(|it| it.db_bytes).max();
     let quota = report.members.iter().filter_map(|it| it.quota_bytes).filter(|it| *it > 0).min();
-    let quota = quota.map(|bytes| format!(";{bytes}")).unwrap_or_default();
+    let quota = quota.map_or_default(|bytes| format!(";{bytes}"));
     let backup_ms = report.backup.as_ref().and_then(|it| it.at_ms);
     let items = [
         Some(format!("healthy_voters={healthy};;;0;{voters}")),

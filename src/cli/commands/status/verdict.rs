@@ -29,7 +29,7 @@ impl Verdict {
         let health = answers::health(report, None);
         if health.level == Level::Unknown {
             let cause = report.advice.as_ref().map(|it| &it.text).or_else(|| report.notes.first());
-            let cause = cause.map(|it| format!("; {it}")).unwrap_or_default();
+            let cause = cause.map_or_default(|it| format!("; {it}"));
             return Self { state: State::Unknown, is_ready: false, text: health.text + &cause };
         }
         let unsettled = unsettled(report);

@@ -137,7 +137,7 @@ fn summary(overview: &Overview, report: Option<&StatusReport>, view: &StatusView
     for member in members.filter(|it| view.members.is_empty() || view.members.contains(&it.name)) {
         let rates = overview.rates_of(member);
         let quota = member.quota_bytes.filter(|quota| *quota > 0);
-        let quota = quota.map(|quota| format!(" of {}", shown_bytes(quota))).unwrap_or_default();
+        let quota = quota.map_or_default(|quota| format!(" of {}", shown_bytes(quota)));
         let parts = [
             Some(condition(member).to_owned()),
             member.lag.map(|lag| format!("lag {lag}")),

@@ -50,7 +50,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, frame_data: FrameData<'_>, view: &mut 
 fn title_line(frame_data: FrameData<'_>, width: u16) -> Line<'static> {
     let (overview, theme) = (frame_data.overview, frame_data.theme);
     let report = overview.status.value.as_ref();
-    let name = report.map(|it| it.cluster.as_str()).unwrap_or_default();
+    let name = report.map_or_default(|it| it.cluster.as_str());
     let host = report.map(|it| it.agent.host.as_str()).filter(|host| !host.is_empty());
     let age = elapsed(0, overview.status.age_ms.unwrap_or(0));
     let mut right = if overview.status.is_stale {
@@ -60,7 +60,7 @@ fn title_line(frame_data: FrameData<'_>, width: u16) -> Line<'static> {
     };
     let left = Line::from(vec![span("etcd ", DIM), span(name, BOLD)]);
     let time = format!("{} UTC   ", clock_time(overview.now_ms, overview.now_ms));
-    for extra in [time, host.map(|host| format!("via {host}   ")).unwrap_or_default()] {
+    for extra in [time, host.map_or_default(|host| format!("via {host}   "))] {
         let extra = span(&extra, DIM);
         if left.width() + extra.width() + right.width() + 2 <= usize::from(width) {
             right.spans.insert(0, extra);

@@ -143,5 +143,5 @@ impl View {
 }
 
 fn members(overview: &Overview) -> &[MemberReport] {
-    overview.status.value.as_ref().map(|report| report.members.as_slice()).unwrap_or_default()
+    overview.status.value.as_ref().map_or_default(|report| report.members.as_slice())
 }

@@ -69,7 +69,7 @@ pub(crate) async fn stage(
         rebuild: rebuild.clone(),
         blueprint: &blueprint,
         seed,
-        source_member: Some(choice.seed).filter(|_| !choice.is_of_snapshot()),
+        source_member: (!choice.is_of_snapshot()).then_some(choice.seed),
         cache_flag: cache.clone(),
         cancellation: None,
     };

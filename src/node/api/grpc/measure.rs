@@ -127,7 +127,7 @@ impl End {
         }
         let expected = self.server.config().slow_request;
         if took > expected {
-            let (user, from, traffic) = self.call.as_ref().map(Call::describe).unwrap_or_default();
+            let (user, from, traffic) = self.call.as_ref().map_or_default(Call::describe);
             let remote = from.map_or_else(|| "unix".to_owned(), |from| from.to_string());
             tracing::warn!(
                 ?took,

@@ -65,7 +65,7 @@ pub(super) async fn of_member(State(server): State<Arc<Server>>, method: Method)
     if let Some(refused) = refuse_method(&method, "GET") {
         return refused;
     }
-    let (sent, received) = server.v2().appends.as_ref().map(|it| it.traffic()).unwrap_or_default();
+    let (sent, received) = server.v2().appends.as_ref().map_or_default(|it| it.traffic());
     let uptime = server.leader_uptime().unwrap_or_default();
     let elected = server.wall_nanos() - i64::try_from(uptime.as_nanos()).unwrap_or(0);
     json(&MemberStats {
@@ -74,7 +74,7 @@ pub(super) async fn of_member(State(server): State<Arc<Server>>, method: Method)
         state: if server.is_leader() { "StateLeader" } else { "StateFollower" },
         start_time: Time(server.v2().started),
         leader_info: LeaderInfo {
-            leader: server.raft_status().leader.map(|id| id.to_string()).unwrap_or_default(),
+            leader: server.raft_status().leader.map_or_default(|id| id.to_string()),
             uptime: go_duration(uptime),
             start_time: Time(elected),
         },

@@ -110,7 +110,7 @@ pub(crate) async fn perform(
         let mut state = MemberState::default();
         match action {
             Action::Check => {
-                let removed = file.as_ref().map(uninstall::removed_dirs).unwrap_or_default();
+                let removed = file.as_ref().map_or_default(uninstall::removed_dirs);
                 check_member(plan, member, &removed)?;
             }
             Action::Stage => Box::pin(stage(plan, member, environment)).await?,

@@ -64,7 +64,7 @@ pub fn name_of<'a>(members: impl Iterator<Item = &'a FoundMember>) -> String {
         let lacks_token = !found.node.flags.contains_key("initial-cluster-token");
         (lacks_token, found.neighbours.is_empty(), &found.node.name, found.cluster_name())
     });
-    ranked.min().map(|(.., name)| name).unwrap_or_default()
+    ranked.min().map_or_default(|(.., name)| name)
 }
 
 fn refused(host: &str, reason: &str) -> Failure {

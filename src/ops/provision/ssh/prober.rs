@@ -51,7 +51,7 @@ impl Prober {
                 frame(&format!("{STAGE}\n{COPIED}"), &[dir, &bytes.len().to_string(), sha256])
             }
         };
-        let bytes = copy.map(|program| program.bytes.as_slice()).unwrap_or_default();
+        let bytes = copy.map_or_default(|program| program.bytes.as_slice());
         prober.exchange(&[framed.as_bytes(), bytes], COPY_MAX).await?;
         Ok(prober)
     }
@@ -95,7 +95,7 @@ impl Prober {
                 if let Some(json) = line.strip_prefix(PREFIX.as_bytes()) {
                     return ProbeResponse::parse(json);
                 }
-                self.skipped.extend(line.into_iter().chain([b'\n']));
+                self.skipped.extend(line.into_iter().chain(*b"\n"));
             }
         };
         match timeout(limit, exchange).await {

@@ -179,7 +179,7 @@ pub(super) fn print_plan(
     }
     reporter.clear();
     let Origin { cluster, revision, backup, .. } = origin;
-    let time = origin.at_ms.map(|at_ms| format!(" ({})", timestamp(at_ms))).unwrap_or_default();
+    let time = origin.at_ms.map_or_default(|at_ms| format!(" ({})", timestamp(at_ms)));
     let verified = if origin.verified { "verified" } else { "NOT verified" };
     let basis = match (backup, origin.source) {
         (Some(backup), _) => format!("based on backup {backup} ({verified})"),

@@ -79,7 +79,7 @@ impl Hosts {
 impl Load {
     /// The longest gap between acknowledged writes since the last call.
     pub(crate) fn longest_gap(&self) -> Duration {
-        self.progress.lock().as_ref().map(Progress::longest_gap).unwrap_or_default()
+        self.progress.lock().as_ref().map_or_default(Progress::longest_gap)
     }
 
     /// Stops the clients, and checks that `members` have every acknowledged write. Returns the

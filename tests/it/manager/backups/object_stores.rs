@@ -45,7 +45,7 @@ pub(super) fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()>
 
 pub(super) fn status_has(managed: &Managed, pointer: &str, words: &str) -> Result<()> {
     wait::until_blocking(SOON, words, || {
-        let reported = managed.status()?.pointer(pointer).map(Value::to_string).unwrap_or_default();
+        let reported = managed.status()?.pointer(pointer).map_or_default(Value::to_string);
         ensure!(reported.contains(words), "{reported}");
         anyhow::Ok(())
     })

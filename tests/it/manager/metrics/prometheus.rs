@@ -134,7 +134,7 @@ impl Prometheus {
             ensure!(alerts.iter().all(|alert| alert["state"] == "firing"), "{found:#}");
             self.rules(hosts).map(drop)
         });
-        reached.with_context(|| hosts.run(&["status"]).map(|said| said.out).unwrap_or_default())
+        reached.with_context(|| hosts.run(&["status"]).map_or_default(|said| said.out))
     }
 
     /// Waits until all targets are scraped and no alert fires or is pending.

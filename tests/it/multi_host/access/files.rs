@@ -21,7 +21,7 @@ fn refusal(hosts: &Hosts, user: &str, file: &str) -> Result<String> {
     let status = hosts.call((hosts.person(user), "client"), 15, |channel| async move {
         Ok(AgentClient::new(channel).plan(PlanRequest { text, source }).await.err())
     })?;
-    Ok(status.map(|status| status.message().replace(file, "FILE")).unwrap_or_default())
+    Ok(status.map_or_default(|status| status.message().replace(file, "FILE")))
 }
 
 /// Checks that a reader gets the same refusal for each of [`NAMES`] in a directory that only root can

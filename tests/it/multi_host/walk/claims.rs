@@ -62,7 +62,7 @@ fn serving(hosts: &Hosts) -> Vec<u8> {
 }
 
 fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
+    list.as_array().map_or_default(Vec::as_slice)
 }
 
 fn check_advice(hosts: &Hosts, status: &Value, serving: &[u8], faults: &[Fault]) -> Result<()> {

@@ -42,7 +42,7 @@ fn answers(requested: &Name, kind: RecordType, services: &Services) -> Vec<Recor
         RecordType::SRV => {
             let found =
                 services.iter().find(|(service, _)| text == format!("_{service}._tcp.{DOMAIN}"));
-            let ports = found.map(|(_, ports)| ports.as_slice()).unwrap_or_default();
+            let ports = found.map_or_default(|(_, ports)| ports.as_slice());
             let records = ports.iter().enumerate().map(|(at, port)| {
                 let target = SRV::new(0, 0, *port, host(at));
                 Record::from_rdata(requested.clone(), 60, RData::SRV(target))

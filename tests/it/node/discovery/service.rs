@@ -113,7 +113,7 @@ async fn a_member_that_lost_its_data_does_not_register_twice() -> Result<()> {
         let node = &mut cluster.nodes[0];
         node.start()?;
         wait::until_blocking(READY, "the node waits for another member", || {
-            let log = node.process.as_ref().map(Process::log).unwrap_or_default();
+            let log = node.process.as_ref().map_or_default(Process::log);
             ensure!(log.contains("waiting for more"), "{log}");
             anyhow::Ok(())
         })?;

@@ -34,7 +34,7 @@ impl Lines {
         path: &str,
         body: &str,
     ) -> Result<Self> {
-        let user = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+        let user = token.map_or_default(|token| format!("Authorization: {token}\r\n"));
         let url = cluster.nodes[0].url();
         let authority = url.trim_start_matches("http://");
         let mut stream = TcpStream::connect(authority)?;

@@ -55,7 +55,7 @@ async fn start(kind: Kind) -> Result<(Cluster, [Option<String>; 3])> {
 }
 
 fn ask(cluster: &Cluster, token: Option<&str>, call: &str, body: &str) -> Result<Answer> {
-    let user = token.map(|token| format!("\r\nAuthorization: {token}")).unwrap_or_default();
+    let user = token.map_or_default(|token| format!("\r\nAuthorization: {token}"));
     let rest = format!("Content-Type: application/json{user}\r\n\r\n{body}");
     http::request_with("POST", &cluster.nodes[0].url(), &format!("/v3/{call}"), &rest)
 }

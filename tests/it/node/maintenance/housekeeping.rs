@@ -135,7 +135,7 @@ const CHECKED_FIRST: &str = "initial corruption checking passed; no corruption";
 
 /// How often a node has logged `words`, across restarts.
 fn logged(cluster: &Cluster, at: usize, words: &str) -> usize {
-    let log = cluster.nodes[at].process.as_ref().map(Process::log).unwrap_or_default();
+    let log = cluster.nodes[at].process.as_ref().map_or_default(Process::log);
     log.matches(words).count()
 }
 

@@ -38,7 +38,7 @@ pub(super) fn certificates(directory: &Path) -> Result<()> {
 }
 
 fn log_of(node: &Node) -> String {
-    node.process.as_ref().map(Process::log).unwrap_or_default()
+    node.process.as_ref().map_or_default(Process::log)
 }
 
 /// The lines of /metrics that start with `prefix`.

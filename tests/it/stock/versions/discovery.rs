@@ -34,7 +34,7 @@ fn fails_with(node: &mut Node, words: &str) -> Result<()> {
 
 fn logs(node: &Node, words: &str) -> Result<()> {
     wait::until_blocking(READY, words, || {
-        let log = node.process.as_ref().map(Process::log).unwrap_or_default();
+        let log = node.process.as_ref().map_or_default(Process::log);
         ensure!(log.contains(words), "{log}");
         anyhow::Ok(())
     })

@@ -126,7 +126,7 @@ impl Replies {
                     tokio::spawn(deferred::complete(server, content, self.memory.for_events()));
                 return Phase::Completing(reply, AbortOnDropHandle::new(task));
             }
-            (None, content) => content.map(|it| it.encoded.clone()).unwrap_or_default(),
+            (None, content) => content.map_or_default(|it| it.encoded.clone()),
         };
         let limit = self.server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         let limit = events.is_some_and(|events| events.fragment).then_some(limit);

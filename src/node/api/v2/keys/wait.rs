@@ -31,7 +31,7 @@ pub(super) fn start(
     request: &v2pb::Request,
     account: Option<Account>,
 ) -> Result<Response, V2Error> {
-    let charge = move |bytes| account.as_ref().map(|it| it.charge(bytes)).unwrap_or_default();
+    let charge = move |bytes| account.as_ref().map_or_default(|it| it.charge(bytes));
     let path = charge(2 * request.path.len());
     let (queue, events) = mpsc::channel(QUEUE_MAX);
     let sink = move |event: &Arc<V2Event>| {
