@@ -5,6 +5,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use lossy::{Loss, UndoLog};
 
+/// The library to preload, which cargo puts beside the programs.
+pub(crate) fn preload_library() -> Result<PathBuf> {
+    let library = Path::new(env!("CARGO_BIN_EXE_etcd-node")).with_file_name("liblossy_preload.so");
+    ensure!(library.exists(), "{} is missing; scripts/test builds it", library.display());
+    Ok(library)
+}
+
 /// One machine's disk: a directory tree, and the undo log next to it.
 #[derive(Debug)]
 pub(crate) struct LossyDisk {
@@ -34,8 +41,7 @@ impl LossyDisk {
     /// # Errors
     /// If the preload library was not built.
     pub(crate) fn environment(&self) -> Result<Vec<(String, String)>> {
-        let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
-        ensure!(library.exists(), "{} is missing; it is built with the tests", library.display());
+        let library = preload_library()?;
         let text = |path: &Path| path.display().to_string();
         Ok(vec![
             ("LD_PRELOAD".to_owned(), text(&library)),

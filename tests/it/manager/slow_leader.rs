@@ -5,7 +5,9 @@ use std::{fs, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{ctl, manager::Managed, oracle::Version, phrases, wait};
+use crate::harness::{
+    ctl, lossy::preload_library, manager::Managed, oracle::Version, phrases, wait,
+};
 
 /// Two measurements, the observations that confirm them, and a margin.
 const LIMIT: Duration = Duration::from_secs(150);
@@ -23,7 +25,7 @@ fn leadership_moves_to_a_member_with_a_fast_disk() -> Result<()> {
     let managed =
         Managed::new(3, "[defaults.flags]\nelection-timeout = 5000\nheartbeat-interval = 500\n")?;
     let switch = |node: &str| managed.root().join(format!("slow-{node}"));
-    let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
+    let library = preload_library()?;
     let mut spec = fs::read_to_string(managed.spec())?;
     for node in ["n1", "n2", "n3"] {
         let name = format!("name = \"{node}\"\n");

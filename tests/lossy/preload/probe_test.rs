@@ -44,9 +44,9 @@ fn probe(way: &str, root: &Path, notes: &Path) -> std::process::ExitStatus {
 }
 
 fn library() -> PathBuf {
-    let program = std::env::current_exe().expect("set up the test's directory and probe");
+    let program = Path::new(env!("CARGO_BIN_EXE_lossy-probe"));
     let library = program.with_file_name("liblossy_preload.so");
-    assert!(library.exists(), "{} is built with this test", library.display());
+    assert!(library.exists(), "{} is missing; scripts/test builds it", library.display());
     library
 }
 

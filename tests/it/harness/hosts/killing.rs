@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow};
 use lossy::UndoLog;
 
 use super::{AgentsHave, Hosts, production::STATE_ROOT};
-use crate::harness::wait;
+use crate::harness::{lossy::preload_library, wait};
 
 /// The file in a host's home directory that holds the number of steps.
 const KILL_REQUEST: &str = "kill-request";
@@ -70,7 +70,7 @@ impl Hosts {
 
     /// The environment of a host's agent.
     pub(super) fn environment_of(&self, number: u8) -> Result<Vec<(String, String)>> {
-        let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
+        let library = preload_library()?;
         let text = |path: PathBuf| path.display().to_string();
         if let Some((_, ahead)) = self.wrong_clock.filter(|(host, _)| *host == number) {
             return Ok(vec![

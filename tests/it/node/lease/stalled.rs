@@ -8,6 +8,7 @@ use wire::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, StatusRequest
 use crate::harness::{
     api::Api,
     cluster::{Cluster, READY},
+    lossy::preload_library,
     oracle::Kind,
     wait,
 };
@@ -17,7 +18,7 @@ use crate::harness::{
 async fn a_stalled_leader_forwards_renewals_to_its_successor() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &[])?;
     let switch = cluster.nodes[0].root().join("stalled");
-    let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
+    let library = preload_library()?;
     let environment = [("LD_PRELOAD", &library), (lossy::SLOW_SYNCS, &switch)];
     cluster.nodes[0]
         .start_in(&environment.map(|(name, path)| (name.to_owned(), path.display().to_string())))?;
