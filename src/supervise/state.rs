@@ -55,6 +55,13 @@ impl NodeState {
         self.last_end = Some(end);
     }
 
+    /// Whether the node stays down because the cluster has removed its member.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        matches!(self.phase, Phase::Held)
+            && self.last_end.as_ref().is_some_and(|end| end.cause == Cause::Removed)
+    }
+
     /// Explains why the node is not running: its last exit, and any error since.
     #[must_use]
     pub fn ended(&self) -> Option<String> {

@@ -7,7 +7,7 @@ use base::MemberId;
 use control::ControlState;
 use plan::{DataDir, Fact, Health, MemberStatus, NodeObservation, Process, Role, RunningProcess};
 use spec::{Binary, ClusterSpec};
-use supervise::{Cause, NodeState, Phase, RunRecord, process::bundles_digest};
+use supervise::{NodeState, Phase, RunRecord, process::bundles_digest};
 
 use crate::{certificates, probe::Probe};
 
@@ -41,9 +41,7 @@ pub(crate) fn process_fact(
             return Fact::Unknown(format!("pid {} is stopping", run.process.pid));
         }
         Phase::Stopped => Process::Stopped { ended },
-        Phase::Held if node.last_end.as_ref().is_some_and(|end| end.cause == Cause::Removed) => {
-            Process::Removed
-        }
+        Phase::Held if node.is_removed() => Process::Removed,
         Phase::Held => Process::Stopped { ended },
         Phase::Foreign { owner } => Process::Foreign { owner: owner.clone() },
         Phase::BackingOff { launch, crash_loop } => {

@@ -112,11 +112,20 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
             });
             continue;
         }
-        let Some(subject) = promise::subject(host, &location.node, *member).await else { continue };
+        let Some(mut subject) = promise::subject(host, &location.node, *member).await else {
+            continue;
+        };
         // Taken before the phase is read, so that a stopped node stays stopped for its inspection.
         let guard = host.inspections.start_lock(&location.node).for_inspection().await;
         // After a reboot the node may have no supervisor yet, and then it is not running.
         let kept = host.node(&location.node);
+        // The log of a running stock etcd is not read, so only the removed member shows that a
+        // configuration without it exists. The recovery itself finds it in the logs.
+        if let Some(voters) = &mut subject.stock_voters
+            && kept.as_ref().is_some_and(|kept| kept.state.borrow().is_removed())
+        {
+            voters.remove(member);
+        }
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());
         let runs = kept.is_some();
         let running = kept.map(|kept| running(host, &kept, request.replaces));

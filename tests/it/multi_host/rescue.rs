@@ -405,6 +405,25 @@ fn soak_a_disk_that_is_lost_just_after_a_member_was_removed_is_recovered() -> Re
     all_serve(&hosts).map(drop)
 }
 
+/// The stopped member never receives its removal, so its log seems to complete a quorum.
+#[test]
+fn soak_a_disk_that_is_lost_just_after_a_stopped_member_was_removed_is_recovered() -> Result<()> {
+    let hosts = cluster(Kind::Real37, "")?;
+    let member = hosts.status_of(15)?["members"][2]["id"].clone();
+    hosts.succeed(&["stop", "n3", "--yes"])?;
+    hosts.succeed(&["pause"])?;
+    let remove = ["member", "remove", member.as_str().unwrap_or_default()];
+    wait::until_blocking(SOON, "the member is removed", || hosts.etcdctl(&remove))?;
+    strike(&hosts, &[16], wipe)?;
+    hosts.succeed(&["resume"])?;
+    ensure!(hosts.run(&["start", "n3"])?.code == 1, "the removed member runs");
+    await_status(&hosts, "a recovery is advised", |it| {
+        it["advice"]["command"] == "etcd-manager recover"
+    })?;
+    hosts.succeed(&RECOVER)?;
+    all_serve(&hosts).map(drop)
+}
+
 #[test]
 fn soak_a_lost_host_and_its_return_are_events() -> Result<()> {
     let mut hosts = cluster(Kind::Ours, "")?;
