@@ -2,6 +2,9 @@ module etcd-manager/oracle
 
 go 1.27.0
 
+// Upstream builds its releases with Go 1.26.
+godebug default=go1.26
+
 tool (
 	go.etcd.io/etcd/etcdctl/v3
 	go.etcd.io/etcd/etcdutl/v3
