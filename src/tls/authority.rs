@@ -107,7 +107,7 @@ impl Authority {
     /// # Errors
     /// [`TlsError::Issue`].
     pub fn create(name: &str, now: SystemTime) -> Result<Self, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = crate::key::generate()?;
         let mut params = params(name, now, AUTHORITY_LIFETIME)?;
         // One level of intermediates: the hosts' issuers.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
@@ -211,7 +211,7 @@ impl Authority {
     /// [`TlsError::Issue`], for example for an invalid host name.
     pub fn issue(&self, request: &Request, now: SystemTime) -> Result<Issued, TlsError> {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
-        let key = KeyPair::generate()?;
+        let key = crate::key::generate()?;
         let certificate = leaf_params(request, now)?.signed_by(&key, &issuer)?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
     }

@@ -55,7 +55,7 @@ pub fn request(disk: &dyn Disk, host_dir: &Path) -> Result<String, TlsError> {
     promote_next_key(disk, host_dir)?;
     let file = host_dir.join(NEXT_KEY_FILE);
     if !file.exists() {
-        host_files::write(disk, &file, &KeyPair::generate()?.serialize_pem(), Access::Agent)?;
+        host_files::write(disk, &file, &crate::key::generate()?.serialize_pem(), Access::Agent)?;
     }
     Ok(CertificateParams::default().serialize_request(&load_key(&file)?)?.pem()?)
 }
@@ -234,7 +234,7 @@ impl Signer {
     /// Checks that `bundle` accepts a certificate from this issuer.
     fn verify(&self, bundle: &str, now: SystemTime) -> Result<(), TlsError> {
         let [.., (_, request)] = self.requests(DEFAULT_LIFETIME);
-        let sample = self.sign(&request, &KeyPair::generate()?, now)?;
+        let sample = self.sign(&request, &crate::key::generate()?, now)?;
         let chain: Vec<_> = CertificateDer::pem_slice_iter(sample.as_bytes()).flatten().collect();
         check::against_text(&chain, bundle, Usage::Both, now)
             .map_err(|reason| TlsError::IssuerRefused { reason })
@@ -264,7 +264,7 @@ impl Signer {
                 let text = self.sign(&request, &load_key(&files.key)?, now)?;
                 host_files::write(disk, &files.certificate, &text, Access::Public)?;
             } else {
-                let key = KeyPair::generate()?;
+                let key = crate::key::generate()?;
                 let is_for_nodes = NODE_KEYS.contains(&key_name.as_str());
                 let access = if is_for_nodes { Access::SameOwner } else { Access::Agent };
                 let text = self.sign(&request, &key, now)?;

@@ -21,6 +21,7 @@ mod http1;
 mod identity;
 mod io;
 pub mod issuer;
+mod key;
 mod listen;
 mod peers;
 mod pem;

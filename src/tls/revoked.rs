@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, path::Path, time::SystemTime};
 
 use disk::Disk;
-use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams};
+use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, RevokedCertParams};
 use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 
 use crate::{
@@ -71,7 +71,7 @@ pub(crate) fn extend_list(
         key_identifier_method: KeyIdMethod::Sha256,
     };
     let signer = authority::params("etcd-manager agent", now, AUTHORITY_LIFETIME)?;
-    let signed = params.signed_by(&Issuer::new(signer, KeyPair::generate()?))?;
+    let signed = params.signed_by(&Issuer::new(signer, crate::key::generate()?))?;
     host_files::write_bytes(disk, file, signed.der(), Access::Public)?;
     Ok(true)
 }

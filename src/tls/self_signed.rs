@@ -8,9 +8,7 @@ use std::{
 };
 
 use disk::Disk;
-use rcgen::{
-    DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
-};
+use rcgen::{DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
 
 use crate::{
     authority::{self, Issued},
@@ -59,7 +57,7 @@ pub fn ensure(
 }
 
 fn make(hosts: &[String], years: u32, now: SystemTime) -> Result<Issued, TlsError> {
-    let key = KeyPair::generate()?;
+    let key = crate::key::generate()?;
     let mut params = authority::params("", now, YEAR * years)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");

@@ -50,9 +50,12 @@ fn issuers(now: SystemTime) -> Vec<(&'static str, Vec<CertificateParams>, bool)>
 async fn only_valid_authorities_issue(kind: Kind) -> Result<()> {
     let (pki, now) = (Pki::new("ours")?, SystemClock.wall());
     let (mut bundle, mut callers) = (pki.authority.bundle(), Vec::new());
-    let (leaf, leaf_key) = (draft("root", IsCa::ExplicitNoCa, now), KeyPair::generate()?);
+    let (leaf, leaf_key) = (
+        draft("root", IsCa::ExplicitNoCa, now),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     for (what, certificates, good) in issuers(now) {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         for params in &certificates {
             bundle += &params.self_signed(&key)?.pem();
         }

@@ -88,7 +88,8 @@ impl Pki {
         self.authority.save(&RealDisk, &dir)?;
         let signer = KeyPair::from_pem(&fs::read_to_string(dir.join(KEY_FILE))?)?;
         let issuer = Issuer::from_ca_cert_pem(self.authority.certificate(), signer)?;
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+        let (mut params, key) =
+            (CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?);
         params.distinguished_name.push(DnType::CommonName, first);
         // rcgen keeps one value for each type, so the second is given by the type's number.
         params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), last);
