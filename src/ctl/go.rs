@@ -3,6 +3,11 @@
 
 use std::time::Duration;
 
+use icu_properties::{
+    CodePointMapData,
+    props::{GeneralCategory, GeneralCategoryGroup},
+};
+
 /// The escapes that consist of one letter, with their bytes.
 const ESCAPES: [(u8, u8); 9] = [
     (b'a', 7),
@@ -39,8 +44,8 @@ fn is_printable(letter: char) -> bool {
     if letter.is_ascii() {
         return !letter.is_ascii_control();
     }
-    // Rust escapes the same categories as Go, and a combining mark only at the start of a string.
-    format!("a{letter}").escape_debug().count() == 2
+    let category = CodePointMapData::<GeneralCategory>::new().get(letter);
+    !GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator).contains(category)
 }
 
 /// Reads the string in double quotes or backquotes at the start of `text`. Returns its content and
