@@ -82,7 +82,9 @@ pub(super) fn build(
             Arc::new(builder.with_retry(retry).build().map_err(wrong)?)
         }
         StoreService::Google => {
+            // Bulk deletion needs Google's JSON API, and all other requests use its XML API.
             let mut builder = GoogleCloudStorageBuilder::new()
+                .with_disable_bulk_delete(true)
                 .with_http_connector(Connector)
                 .with_client_options(options);
             for (key, value) in settings(credentials, &OF_GOOGLE)? {
