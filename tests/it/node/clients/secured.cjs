@@ -8,7 +8,9 @@ async function main() {
   const [endpoint, directory, key] = process.argv.slice(2);
   const read = (name) => readFileSync(`${directory}/${name}`);
   const credentials = { rootCertificate: read('ca.pem'), certChain: read('client.pem'), privateKey: read('client-key.pem') };
-  const client = new Etcd3({ hosts: [`https://${endpoint}`], credentials });
+  // grpc-js sends the endpoint's host as the TLS server name, and Node.js refuses an IP address there.
+  const grpcOptions = { 'grpc.ssl_target_name_override': 'localhost' };
+  const client = new Etcd3({ hosts: [`https://${endpoint}`], credentials, grpcOptions });
   await client.put(key).value('written');
   console.log(await client.get(key).string());
   client.close();
