@@ -3,6 +3,7 @@
 
 mod calls;
 mod concurrency;
+mod slow_batch;
 mod texts;
 
 use std::{
