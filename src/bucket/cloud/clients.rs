@@ -189,7 +189,9 @@ fn options(credentials: &Credentials) -> Result<ClientOptions, ConfigError> {
         };
         let endpoints = ["endpoint_url", "endpoint_url_s3", "storage_endpoint", "base_url"];
         if name.ends_with(CA_BUNDLE) {
-            let pem = fs::read(value).map_err(|error| wrong(&error.to_string()))?;
+            let pem = fs::read(value).map_err(|error| {
+                wrong(&format!("cannot read {value}: {error}. Correct the path, or put a file of that name next to the credentials file"))
+            })?;
             let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
             let roots = roots.ok_or_else(|| wrong("the file has no certificate in PEM format"))?;
             options = roots.into_iter().fold(options, ClientOptions::with_root_certificate);
@@ -257,6 +259,7 @@ mod tests {
             ("s3://b", &[id, secret, ("AWS_ENDPONT_URL", "x")], "line 3 has an unknown setting"),
             ("s3://b", &[id, secret, ("AWS_ENDPOINT_URL", "minio:9000")], "https://HOST"),
             ("s3://b", &[id, secret, ("AWS_CA_BUNDLE", "/dev/null")], "no certificate"),
+            ("s3://b", &[id, secret, ("AWS_CA_BUNDLE", "/gone/ca.pem")], "read /gone/ca.pem"),
         ] {
             let why = built(url, lines).unwrap_err();
             assert!(why.contains(expected), "{why}");
