@@ -63,7 +63,8 @@ pub(super) fn how_to_connect(spec: &ClusterSpec) -> String {
     } else if spec.pki.is_some() {
         add("etcd-manager pki issue app --for client", "create a client certificate");
     }
-    add("eval \"$(etcd-manager endpoints)\"", "configure etcdctl");
+    add("etcd-manager ctl member list", "run a command of etcdctl");
+    add("eval \"$(etcd-manager endpoints)\"", "configure your own etcdctl");
     text.trim_end().to_owned()
 }
 
