@@ -202,6 +202,12 @@ impl Rebuild<'_> {
             "cluster {} is rebuilt. `etcd-manager status` shows when its first backup is stored",
             self.spec.name
         ));
+        reporter.error("Any archive named above belongs to the temporary cluster that the rebuild formed, not to the lost one.");
+        if !survivors::addresses(self.spec).is_subset(&self.pending.addresses) {
+            reporter.error(
+                "The cluster has new addresses. Give them to the applications and to Prometheus.",
+            );
+        }
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ use super::SOON;
 use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, Profile, joined},
     oracle::Kind,
+    phrases::restore::{NEW_ADDRESSES, TEMPORARY_CLUSTER},
     s3::S3,
     wait,
 };
@@ -53,7 +54,9 @@ fn rebuild(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
     ensure!(early.code == 4 && early.err.contains(&address), "{early:?}");
     hosts.join(NEW, Build::This)?;
     hosts.succeed(&dry_run)?;
-    hosts.succeed(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
+    let done = hosts.run(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
+    let explains = [TEMPORARY_CLUSTER, NEW_ADDRESSES].iter().all(|it| done.err.contains(it));
+    ensure!(done.code == 0 && explains, "{done:?}");
     await_codes(hosts, NEW, &[])
 }
 

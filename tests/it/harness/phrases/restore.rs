@@ -5,6 +5,8 @@ use std::fmt::Display;
 pub(crate) const POSSIBLE: &str = "the restore is possible";
 pub(crate) const BACKUP_NOT_CHECKED: &str = "does not test the backup";
 pub(crate) const AWAITS_ENROLMENT: &str = "wait for enrolment";
+pub(crate) const TEMPORARY_CLUSTER: &str = "belongs to the temporary cluster";
+pub(crate) const NEW_ADDRESSES: &str = "has new addresses";
 pub(crate) const READING: &str = "Reading the backed-up state";
 pub(crate) const CHECKING_HOSTS: &str = "checking all hosts";
 pub(crate) const PREPARING: &str = "while the cluster serves";
