@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use backup::{BackupId, Catalog, Certainty, ListedLocation, Manifest, Route, TimeError};
 use base::{Clock, SystemClock};
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
 
 pub use self::refusal::fault_lines;
 use self::refusal::{find_revision, refuse, refuse_time};
@@ -60,7 +60,7 @@ impl RestorePointSelector {
     }
 }
 
-/// Parses a date and time, or an age such as `10m ago`. Without an offset, a time is UTC.
+/// Parses a date and time, or an age such as `10m ago`. Without an offset or a zone, a time is UTC.
 pub fn moment(text: &str) -> Result<SystemTime, String> {
     moment_from(text, SystemClock.wall())
 }
@@ -70,9 +70,13 @@ fn moment_from(text: &str, now: SystemTime) -> Result<SystemTime, String> {
         let age = humantime::parse_duration(text.strip_suffix("ago")?.trim()).ok()?;
         now.checked_sub(age).filter(|time| *time >= SystemTime::UNIX_EPOCH)
     };
-    let plain =
-        || Some(text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp());
-    let time = text.parse::<Timestamp>().ok().or_else(plain);
+    // The parser of `DateTime` would accept a zone in brackets, and ignore it.
+    let zoned = if text.contains('[') {
+        text.parse::<ZonedDateTime>()
+    } else {
+        text.parse::<DateTime>().and_then(|time| time.to_zoned_datetime(TimeZone::UTC))
+    };
+    let time = text.parse::<Timestamp>().ok().or_else(|| Some(zoned.ok()?.timestamp()));
     time.and_then(|time| SystemTime::try_from(time).ok()).or_else(relative).ok_or_else(|| {
         "expected a time such as \"10m ago\", \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
     })
@@ -430,6 +434,8 @@ mod tests {
         ] {
             assert_eq!(at(text).as_deref(), Ok("2026-12-23T03:15:00Z"), "{text}");
         }
+        assert_eq!(at("2026-12-22 22:15[America/New_York]"), at("2026-12-23 03:15"));
+        assert!(at("2026-12-22 22:15[America/Nowhere]").is_err());
         assert!(at("yesterday").unwrap_err().contains("expected a time"));
     }
 
