@@ -32,7 +32,8 @@ fn slow_write() -> TxnRequest {
 
 #[tokio::test]
 async fn a_response_does_not_wait_for_the_later_entries_of_its_batch() -> Result<()> {
-    let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
+    // The election timeout lengthens the time that a request may wait on a busy machine.
+    let cluster = Cluster::start(Kind::Ours, 1, &["--election-timeout=50000"]).await?;
     let mut api = Api::with_timeout(&cluster.nodes[0].url(), Duration::from_secs(120))?;
     for number in 0..KEYS {
         api.put(&format!("k/{number}"), "v").await?;
