@@ -5,10 +5,10 @@ Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT SCENARIO...
 
 PROGRAMS holds the release's etcd-manager and etcd-node, and ETCD holds stock etcd 3.4 and its
 etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock, store,
-tokens, endpoints, job, limits, binary, eject and production; single-host, v2-backups, endpoints and
-job must follow backups. Each adds its own files to OUTPUT, and fails if they exist. Everything runs
-in private namespaces under /srv, so the files contain no local paths or names, and no process
-outlives the script.
+tokens, endpoints, job, limits, binary, eject, choices, offboard and production; single-host,
+v2-backups, endpoints and job must follow backups, and offboard needs a run of its own. Each adds
+its own files to OUTPUT, and fails if they exist. Everything runs in private namespaces under /srv,
+so the files contain no local paths or names, and no process outlives the script.
 """
 
 import json
@@ -716,10 +716,9 @@ def operate(control: Path, target: Path) -> None:
     wait_for("the rebuild kit is current", lambda: status()["backup"]["rebuild"]["ready"])
 
 
-def record_production(output: Path) -> None:
-    """Records a cluster from `init` and `join`, with authentication and off-host backups."""
+def initialize(hosts: Iterable[int]) -> Path:
+    """Runs `init` for these hosts, and returns the directory of the off-host backups."""
     enter("production")
-    target = output / "production"
     # `join` creates the user etcd.
     layers = [ROOT / "etc-upper", ROOT / "etc-work"]
     for layer in layers:
@@ -727,20 +726,52 @@ def record_production(output: Path) -> None:
     options = f"lowerdir=/etc,upperdir={layers[0]},workdir={layers[1]}"
     run("mount", "-t", "overlay", "overlay", "-o", options, "/etc")
     Path("/etc/etcd-manager").mkdir(exist_ok=True)
-    hosts = (15, 16, 17)
     off_host = ROOT / "off-host"
     off_host.mkdir()
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(off_host))
     run(MANAGER, "init", "prod", *map(address, hosts), "--auth", "--backup-to", str(off_host))
-    shutil.copytree("pki", target / "pki-after-init", ignore=NOT_RECORDED)
-    shutil.copy("cluster.toml", target)
+    return off_host
+
+
+def form(hosts: Iterable[int]) -> Path:
+    """Joins the hosts and creates the cluster. Returns the first host's control directory."""
     for host in hosts:
         token = f"pki/tokens/{address(host)}.token"
         run(*on_host(host, MANAGER, "join", "--no-start", "--token-file", token))
         spawn(*on_host(host, MANAGER, "agent", "--config", "/etc/etcd-manager/agent.toml"))
         wait_for(f"agent {host} runs", partial(agent_listens, host))
     run(MANAGER, "apply")
-    control = Path("h15/var/lib/etcd-manager/agent/control")
+    return Path("h15/var/lib/etcd-manager/agent/control")
+
+
+def record_choices(output: Path) -> None:
+    """Records a spec that states nothing about TLS, backups or the loss that it accepts."""
+    directory = enter("choices")
+    node = f'[[node]]\nname = "n1"\nhost = "{address(100)}"\n'
+    Path("cluster.toml").write_text(f'[cluster]\nname = "shop"\n[recovery]\nmode = "auto"\n{node}')
+    run(MANAGER, "apply")
+    run(MANAGER, "stop", "--with-agent")
+    save_with_log(next(directory.glob("**/control")), output / "control/choices")
+
+
+def record_offboard(output: Path) -> None:
+    """Records an `offboard` that waits for the operator."""
+    initialize([15])
+    control = form([15])
+    run(MANAGER, "pki", "issue", "former", "--for", "operator")
+    run(MANAGER, "offboard", "former", "--offline-key=offline.key", "--yes", expect=[6])
+    run(*on_host(15, MANAGER, "agent", "--stop", "--config", "/etc/etcd-manager/agent.toml"))
+    save_with_log(control, output / "control/offboard")
+    shutil.copy("pki/offboarding.json", output)
+
+
+def record_production(output: Path) -> None:
+    """Records a cluster from `init` and `join`, with authentication and off-host backups."""
+    target, hosts = output / "production", (15, 16, 17)
+    off_host = initialize(hosts)
+    shutil.copytree("pki", target / "pki-after-init", ignore=NOT_RECORDED)
+    shutil.copy("cluster.toml", target)
+    control = form(hosts)
     operate(control, target)
     for host in hosts:
         run(*on_host(host, MANAGER, "agent", "--stop", "--config", "/etc/etcd-manager/agent.toml"))
@@ -770,6 +801,8 @@ SCENARIOS = {
     "limits": record_limits,
     "binary": record_binary,
     "eject": record_eject,
+    "choices": record_choices,
+    "offboard": record_offboard,
     "production": record_production,
 }
 

@@ -174,6 +174,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_record_of_a_release_is_read() {
+        let golden =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/testdata/f80feda");
+        let record = Offboarding::read(&golden, &disk::RealDisk).unwrap().unwrap();
+        assert_eq!((record.name.as_deref(), record.stage), (Some("former"), Stage::AwaitAccess));
+    }
+
+    #[test]
     fn only_the_awaited_step_can_be_confirmed() {
         assert_eq!(Stage::AwaitAccess.confirm(Stage::AwaitAccess), Ok(Stage::CreateKey));
         assert_eq!(Stage::AwaitClients.confirm(Stage::AwaitKey), Ok(Stage::AwaitClients));

@@ -29,8 +29,8 @@ use crate::{
     round_trip,
 };
 
-const RELEASES: [Golden; 4] =
-    [Golden("5c026af"), Golden("a4f8a3e"), Golden("70d7c81"), Golden("c9e29d8")];
+const RELEASES: [Golden; 5] =
+    [Golden("5c026af"), Golden("a4f8a3e"), Golden("70d7c81"), Golden("c9e29d8"), Golden("f80feda")];
 const HOSTS: [&str; 3] = ["10.0.34.15", "10.0.34.16", "10.0.34.17"];
 const HOST_DIR: &str = "production/host/pki/hosts/10.0.34.15";
 const HOUR: Duration = Duration::from_secs(3600);

@@ -13,7 +13,8 @@ use crate::{
     production::{certificate, open},
 };
 
-const RELEASES: [Golden; 3] = [Golden("a4f8a3e"), Golden("70d7c81"), Golden("c9e29d8")];
+const RELEASES: [Golden; 4] =
+    [Golden("a4f8a3e"), Golden("70d7c81"), Golden("c9e29d8"), Golden("f80feda")];
 pub(super) const OFFLINE_KEY: &str = "production/offline.key";
 
 fn text(golden: Golden, file: &str) -> String {

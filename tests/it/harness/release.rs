@@ -22,13 +22,22 @@ pub(crate) enum Release {
     Fifth,
     /// Commit c9e29d8: control entries up to version 19, job records, included files and stored
     /// binaries.
+    Sixth,
+    /// Commit f80feda: control entries up to version 20.
     /// A test that needs a release to lack a feature must not use this name, which moves on.
     Latest,
 }
 
 impl Release {
-    const ALL: [Self; 6] =
-        [Self::Oldest, Self::Second, Self::Third, Self::Fourth, Self::Fifth, Self::Latest];
+    const ALL: [Self; 7] = [
+        Self::Oldest,
+        Self::Second,
+        Self::Third,
+        Self::Fourth,
+        Self::Fifth,
+        Self::Sixth,
+        Self::Latest,
+    ];
 
     pub(crate) const fn commit(self) -> &'static str {
         match self {
@@ -37,7 +46,8 @@ impl Release {
             Self::Third => "5c026af",
             Self::Fourth => "a4f8a3e",
             Self::Fifth => "70d7c81",
-            Self::Latest => "c9e29d8",
+            Self::Sixth => "c9e29d8",
+            Self::Latest => "f80feda",
         }
     }
 

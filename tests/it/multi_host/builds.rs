@@ -143,9 +143,12 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     let released = Build::Released(release);
     let check_features = match release {
         Release::Oldest => refuses_what_is_new,
-        Release::Second | Release::Third | Release::Fourth | Release::Fifth | Release::Latest => {
-            backups_and_defragmentation_work
-        }
+        Release::Second
+        | Release::Third
+        | Release::Fourth
+        | Release::Fifth
+        | Release::Sixth
+        | Release::Latest => backups_and_defragmentation_work,
     };
     let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
     hosts.apply()?;
