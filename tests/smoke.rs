@@ -6,6 +6,7 @@
 #[path = "it/harness"]
 #[expect(dead_code, reason = "the other system tests use the rest")]
 mod harness {
+    pub(crate) mod choices;
     pub(crate) mod ctl;
     pub(crate) mod logs;
     pub(crate) mod manager;
@@ -37,6 +38,7 @@ const SETTINGS: &str = r#"
 etcd-version = "3.7"
 [tls]
 mode = "managed"
+restrict-peers = true
 [backup]
 to = "backups"
 [auth]

@@ -73,7 +73,8 @@ impl Managed {
     pub(crate) fn with(members: usize, more: &str) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("em-bench-").tempdir()?;
         let ports = servers::free_ports(members * 2)?;
-        let mut spec = format!("[cluster]\nname = \"bench\"\ndir = \"data\"\n{more}");
+        let backups = if more.contains("[backup]") { "" } else { "\n[backup]\nenabled = false\n" };
+        let mut spec = format!("[cluster]\nname = \"bench\"\ndir = \"data\"\n{more}{backups}");
         for (at, pair) in ports.chunks(2).enumerate() {
             spec += &format!(
                 "[[node]]\nname = \"n{at}\"\nhost = \"127.0.0.1\"\nclient-port = {}\npeer-port = {}\n",

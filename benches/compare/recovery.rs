@@ -76,8 +76,10 @@ pub(crate) async fn measure(stock: &Program, rounds: usize, large: Contents) -> 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn automatic() -> Result<Duration> {
     let after = AFTER.as_secs();
-    let cluster =
-        Managed::with(3, &format!("[recovery]\nmode = \"auto\"\nafter = \"{after}s\"\n"))?;
+    let cluster = Managed::with(
+        3,
+        &format!("[recovery]\nmode = \"auto\"\nmax-loss = 10000\nafter = \"{after}s\"\n"),
+    )?;
     let (url, members) = filled(&cluster, Contents::plain(FEW)).await?;
     let start = Instant::now();
     lose_majority(&cluster, &members)?;

@@ -436,6 +436,10 @@ pub(crate) fn load_draft(
     text: &str,
 ) -> Result<Loaded, SpecRefusal> {
     let loaded = spec::parse_draft(source.as_ref(), text).map_err(SpecRefusal::Invalid)?;
+    // A choice that an earlier release left open must not block a repair, such as `member replace`.
+    let applied = cluster.control.state().spec.clone();
+    let applied = applied.and_then(|it| spec::parse(it.source.as_ref(), &it.text).ok());
+    spec::choices::check(&loaded, applied.as_ref()).map_err(SpecRefusal::Invalid)?;
     let mut variables = loaded.spec.nodes.iter().flat_map(|node| &node.environment);
     if let Some((name, _)) = variables.find(|(_, value)| *value == spec::redaction::REDACTED) {
         return Err(SpecRefusal::Redacted(name.clone()));

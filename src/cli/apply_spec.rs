@@ -57,6 +57,8 @@ pub(crate) async fn current(
     if let Some(revision) = current.revision {
         let (file, name) = (file.display(), &current.loaded.spec.name);
         ui.error(&format!("no {file} here; using revision {revision} of cluster {name}'s spec"));
+    } else {
+        spec::choices::check(&current.loaded, None)?;
     }
     ui.warnings(&current.loaded.warnings);
     Ok(current)

@@ -208,8 +208,7 @@ pub(crate) fn failure(error: EditError) -> Failure {
             let failure = Failure::from(errors);
             Failure::new(failure.code, format!("{}\n\nnothing was written", failure.text))
         }
-        EditError::Name(text) => Failure::new(USAGE, text),
-        EditError::Manual(_) => Failure::new(REFUSED, error.to_string()),
+        other => other.into(),
     }
 }
 
@@ -255,7 +254,7 @@ pub(crate) fn show(diff: &str, output: Output, ui: &mut Ui) {
     }
 }
 
-fn write(file: &Path, before: &str, after: &str) -> Result<(), Failure> {
+pub(crate) fn write(file: &Path, before: &str, after: &str) -> Result<(), Failure> {
     if before == after {
         return Ok(());
     }

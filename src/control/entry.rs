@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The highest entry version that this build reads and writes.
-pub const ENTRY_VERSION: u32 = 20;
+pub const ENTRY_VERSION: u32 = 21;
 /// The entry version that introduced [`UnconfirmedRestart`].
 pub const UNCONFIRMED_RESTART_VERSION: u32 = 6;
 /// The entry version that introduced [`Task::Convert`].

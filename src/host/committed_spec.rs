@@ -12,6 +12,9 @@ use crate::error::InvalidSpec;
 
 /// Guards against reading a large file that was named by mistake.
 const PASSWORD_BYTES_MAX: u64 = 4096;
+/// The entry version from which a spec without `[backup]` has backups. An older agent would store no
+/// copy, so they start when all agents have it.
+const DEFAULT_BACKUPS_VERSION: u32 = 21;
 
 /// The committed spec and this host's `agent.toml`.
 #[derive(Debug)]
@@ -19,8 +22,8 @@ pub struct CommittedSpec {
     control: Control,
     /// `agent.toml`; none for an embedded agent.
     file: Option<Arc<AgentFile>>,
-    /// Parsed once per revision.
-    parsed: Mutex<Option<(u64, Arc<ClusterSpec>)>>,
+    /// Parsed once per revision, and again when the last agent knows the default backups.
+    parsed: Mutex<Option<(u64, bool, Arc<ClusterSpec>)>>,
     credentials: Credentials,
 }
 
@@ -33,17 +36,21 @@ impl CommittedSpec {
     pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         let state = self.control.state();
         let Some(desired) = &state.spec else { return Ok(None) };
+        // A new agent has version 0 until it announces itself.
+        let mut versions = state.group.agents.values().map(|agent| agent.entry_version);
+        let is_mixed = versions.any(|it| (1..DEFAULT_BACKUPS_VERSION).contains(&it));
         let mut parsed = self.parsed.lock();
-        if let Some((revision, spec)) = &*parsed
-            && *revision == desired.revision
+        if let Some((revision, was_mixed, spec)) = &*parsed
+            && (*revision, *was_mixed) == (desired.revision, is_mixed)
         {
             return Ok(Some(spec.clone()));
         }
-        let loaded = spec::parse(desired.source.as_ref(), &desired.text).map_err(|errors| {
+        let mut loaded = spec::parse(desired.source.as_ref(), &desired.text).map_err(|errors| {
             InvalidSpec { revision: desired.revision, problems: errors.to_string() }
         })?;
+        loaded.spec.backup.take_if(|backup| backup.is_implied && is_mixed);
         let spec = Arc::new(loaded.spec);
-        *parsed = Some((desired.revision, spec.clone()));
+        *parsed = Some((desired.revision, is_mixed, spec.clone()));
         Ok(Some(spec))
     }
 

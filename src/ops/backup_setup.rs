@@ -431,11 +431,19 @@ fn edited(
     edit::rewrite(&before.spec.source, &before.text, |document| {
         let table = document.entry("backup").or_insert_with(toml_edit::table).as_table_like_mut();
         let table = table.ok_or_else(|| EditError::Manual("`backup` is not a table".to_owned()))?;
+        table.remove("enabled");
+        table.remove("encryption");
         if let Some(destination) = destination {
-            let mut all: Array = match table.get("to").and_then(Item::as_value) {
-                Some(Value::Array(all)) => all.clone(),
-                single => single.and_then(Value::as_str).into_iter().collect(),
-            };
+            let mut all: Array =
+                match (table.get("to").and_then(Item::as_value), &before.spec.backup) {
+                    (Some(Value::Array(all)), _) => all.clone(),
+                    // The default directory keeps its backups and its rules.
+                    (None, Some(default)) => {
+                        set(table, "fit-disk", default.fit_disk.into());
+                        default.to.iter().filter_map(|it| it.to_str()).collect()
+                    }
+                    (single, _) => single.and_then(Value::as_str).into_iter().collect(),
+                };
             all.push(destination);
             set(table, "to", all.into());
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod clients;
 mod clocks;
+pub(crate) mod exposure;
 mod git;
 mod ports;
 mod print;
@@ -230,9 +231,11 @@ fn of_cluster(survey: &Survey<'_>) -> Vec<Finding> {
         findings.extend(skipped);
         return findings;
     };
+    findings.extend(exposure::of_spec(spec));
     let reported = survey.status.as_ref().is_ok_and(|it| it.backup.is_some() && !it.removed);
     if spec.backup.is_none() {
-        let remedy = "add a `[backup]` section to the spec (docs/backups/reference.md)";
+        let remedy =
+            "remove `enabled = false` from `[backup]` in the spec, and run `etcd-manager apply`";
         findings.push(Finding::warning(Check::Backups, "the cluster has no backups", remedy));
     } else if !reported {
         let text = "no agent reported the state of the backups and their destinations";

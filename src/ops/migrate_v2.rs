@@ -277,7 +277,7 @@ impl Job<'_> {
 
     async fn deleter(&self) -> Result<Deleter, Failure> {
         if self.cluster.spec.backup.is_none() {
-            let text = "--delete takes a backup first, but the spec has no `[backup]` section; nothing was changed. Add one and apply it (docs/backups/destinations.md)";
+            let text = "--delete takes a backup first, but the spec turns backups off; nothing was changed. Remove `enabled = false` under [backup], and apply it";
             return Err(Failure::new(REFUSED, text));
         }
         Deleter::connect(self.cluster.clone(), self.environment).await

@@ -109,6 +109,16 @@ impl From<spec::SpecErrors> for Failure {
     }
 }
 
+impl From<spec::edit::EditError> for Failure {
+    fn from(error: spec::edit::EditError) -> Self {
+        match error {
+            spec::edit::EditError::Spec(errors) => errors.into(),
+            spec::edit::EditError::Name(text) => Self::new(USAGE, text),
+            spec::edit::EditError::Manual(_) => Self::new(REFUSED, error.to_string()),
+        }
+    }
+}
+
 /// Maps an agent's gRPC error to an exit status.
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {

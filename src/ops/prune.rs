@@ -83,7 +83,7 @@ impl<'a> Pruning<'a> {
             }
         };
         let rules = spec.backup.clone().ok_or_else(|| {
-            Failure::new(USAGE, "the applied spec has no [backup] section, so nothing is pruned")
+            Failure::new(USAGE, "the applied spec turns backups off, so nothing is pruned")
         })?;
         let draft = given.backup.filter(|it| !it.has_retention_of(&rules));
         if draft.is_some() {

@@ -127,8 +127,8 @@ fn refusal(assessment: &Assessment<'_>) -> Option<Note> {
         Some(note(NoteKind::Refused, node, text, remedy))
     };
     if assessment.spec.backup.is_none() {
-        let why = "a verified backup must be taken first, and the spec has no `[backup]`";
-        let note = refused(None, why, "add a `[backup]` section with `to = \"DIRECTORY\"`")?;
+        let why = "a verified backup must be taken first, and backups are off";
+        let note = refused(None, why, "turn them on under `[backup]`")?;
         return Some(Note { rule: Some(Rule(12)), ..note });
     }
     if membership::dropped(assessment).iter().any(|it| it.listed.is_some())

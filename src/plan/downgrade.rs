@@ -218,8 +218,8 @@ fn refusal(assessment: &Assessment<'_>, from: Release, to: Release) -> Option<No
         return refused(Some(&node.name), &why, "upgrade etcd-manager on that host");
     }
     if assessment.spec.backup.is_none() {
-        let why = "a verified backup must be taken first, and the spec has no `[backup]`";
-        return refused(None, why, "add a `[backup]` section with `to = \"DIRECTORY\"`");
+        let why = "a verified backup must be taken first, and backups are off";
+        return refused(None, why, "turn them on under `[backup]`");
     }
     let [.., newest] = Release::KNOWN;
     if from > newest && assessment.spec.backup.as_ref().is_some_and(|it| it.verify) {

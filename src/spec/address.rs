@@ -13,6 +13,13 @@ pub fn host_and_port(url: &str) -> Option<(&str, &str)> {
     url.split_once("://")?.1.trim_end_matches('/').rsplit_once(':')
 }
 
+/// Whether a URL uses plaintext on an address other than loopback.
+#[must_use]
+pub fn is_exposed_plaintext(url: &str) -> bool {
+    let host = host_and_port(url).and_then(|(host, _)| Host::parse(host.trim_matches(['[', ']'])));
+    url.trim_start().starts_with("http://") && !host.is_some_and(|it| it.is_loopback())
+}
+
 /// An IP address or a lowercase host name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Host {

@@ -22,6 +22,8 @@ pub struct BackupSpec {
     pub credentials_file: Option<PathBuf>,
     /// The file of age private keys. `None` disables encryption.
     pub key_file: Option<PathBuf>,
+    /// Whether the spec has `encryption = "none"`.
+    pub declines_encryption: bool,
     /// Additional public keys that backups are encrypted to.
     pub recipients: Vec<String>,
     /// Whether the rebuild kit includes the CA, encrypted only to `recipients`.
@@ -44,6 +46,8 @@ pub struct BackupSpec {
     pub max_local_bytes: Option<u64>,
     /// Whether backups may be deleted from a directory whose disk is short of space.
     pub fit_disk: bool,
+    /// Whether the spec has no `[backup]`, so that all settings are defaults.
+    pub is_implied: bool,
 }
 
 impl BackupSpec {

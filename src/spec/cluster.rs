@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     accounts::{Accounts, Login},
+    address::is_exposed_plaintext,
     backup::BackupSpec,
     metrics::MetricsAddress,
     window::Window,
@@ -163,6 +164,22 @@ pub struct NodeSpec {
     pub flag_keys: BTreeMap<String, String>,
     /// Additional environment variables. The node's own override those in `[defaults]`.
     pub environment: BTreeMap<String, String>,
+}
+
+impl NodeSpec {
+    /// Whether a flag is set, and neither empty nor `false`.
+    #[must_use]
+    pub fn has_flag(&self, name: &str) -> bool {
+        self.flags.get(name).is_some_and(|it| !it.is_empty() && it != "false")
+    }
+
+    /// Whether the node listens without TLS on an address other than loopback.
+    #[must_use]
+    pub fn serves_plaintext(&self) -> bool {
+        let gateway = self.flags.get("listen-client-http-urls").map_or("", String::as_str);
+        let urls = self.listen_client_urls.iter().chain(&self.listen_peer_urls);
+        urls.map(String::as_str).chain(gateway.split(',')).any(is_exposed_plaintext)
+    }
 }
 
 /// `[[node]] leader`, from the least to the most wanted.

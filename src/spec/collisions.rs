@@ -38,6 +38,16 @@ pub(crate) fn check(
     check_dirs(&dirs, report);
 }
 
+/// Whether a directory on every machine would overlap one of the nodes' or the agent's.
+pub(crate) fn is_taken(
+    dir: &Located<PathBuf>,
+    drafts: &[Draft],
+    state_dir: &Located<PathBuf>,
+    log_dir: &Located<PathBuf>,
+) -> bool {
+    dirs(drafts, state_dir, log_dir).iter().any(|it| overlap(it, &shared("", dir)))
+}
+
 fn check_names(drafts: &[Draft], report: &mut Report<'_>) {
     let named: Vec<&Located<String>> =
         drafts.iter().filter_map(|draft| draft.name.as_ref()).collect();

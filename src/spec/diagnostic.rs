@@ -56,6 +56,7 @@ codes! {
     NoTls = "E-SPEC-23",
     RiskyFlag = "E-SPEC-24",
     KeyOnHostsOnly = "E-SPEC-25",
+    OpenChoice = "E-SPEC-26",
 }
 
 impl fmt::Display for Code {

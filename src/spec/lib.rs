@@ -16,6 +16,7 @@ mod allow;
 mod ancestry;
 mod auto_recovery;
 mod backup;
+pub mod choices;
 mod cluster;
 mod collisions;
 mod diagnostic;
@@ -53,7 +54,7 @@ mod reference;
 #[cfg(test)]
 mod tests;
 
-pub use address::host_and_port;
+pub use address::{host_and_port, is_exposed_plaintext};
 pub use adoption::{FoundNode, ListedNode, Surroundings, describe, differences};
 pub use allow::{Allow, files_in_flags, files_read};
 pub use ancestry::{Ancestry, ancestry};

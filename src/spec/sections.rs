@@ -34,9 +34,9 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_MODES: [(&str, RecoveryMode); 3] =
     [("off", RecoveryMode::Off), ("ask", RecoveryMode::Ask), ("auto", RecoveryMode::Auto)];
 const RECOVERY_AFTER: Duration = Duration::from_secs(2 * 60);
-/// The entries that a node reserves ahead of its acknowledgements. A lower limit would rarely allow
-/// recovery after most disks are lost.
-const RECOVERY_LOSS_MAX: u64 = base::limits::RESERVED_ENTRIES;
+/// The limit of a stored spec that names none: the entries that a node reserves ahead of its
+/// acknowledgements. A lower limit would rarely allow recovery after most disks are lost.
+pub(crate) const RECOVERY_LOSS_MAX: u64 = base::limits::RESERVED_ENTRIES;
 const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_COOL_DOWN: Duration = Duration::from_secs(60 * 60);
 
@@ -75,7 +75,10 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         .map(|section| nodes::draft(section, &context, raw.broken, report))
         .collect();
     let cluster_name = name.as_deref().unwrap_or_default();
-    let backup = backup::read(raw.section(Table::Backup), cluster_name, base, &dir.value, report);
+    // A stored spec without [backup] must load even if it uses the default directory otherwise.
+    let is_taken = |dir: &Located<PathBuf>| collisions::is_taken(dir, &drafts, &agent.1, &log);
+    let backup = backup::read(raw, cluster_name, base, &dir, report)
+        .filter(|(backup, dirs)| !(backup.is_implied && dirs.iter().any(is_taken)));
     let dirs = backup.as_ref().map_or(&[][..], |(_, dirs)| dirs);
     collisions::check(&drafts, &agent.1, &log, dirs, report);
     collisions::check_equal(&drafts, report);
@@ -129,6 +132,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         // An empty list has no keys.
         (15, raw.has(Table::User) || raw.has(Table::Role)),
         (18, accounts::has_address(raw)),
+        (21, raw.has(Table::Backup) && raw.section(Table::Backup).given("to").is_none()),
     ];
     let values = values.into_iter().filter_map(|(version, is_used)| is_used.then_some(version));
     values.chain(raw.newest_key()).max().unwrap_or(1)

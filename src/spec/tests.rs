@@ -61,6 +61,9 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
         .flat_map(|path| diagnostics("x", &std::fs::read_to_string(path).expect("a bad spec")))
         .map(|error| error.code)
         .collect();
+    let plaintext = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = 'db.example'\n";
+    let open = crate::choices::check(&parse("/c".as_ref(), plaintext).expect("a good spec"), None);
+    seen.extend(open.expect_err("an open choice").diagnostics.iter().map(|error| error.code));
     let unreadable = load(Path::new("/no/such/file")).expect_err("no such file");
     seen.extend(unreadable.diagnostics.iter().map(|error| error.code));
     let all: BTreeSet<Code> = Code::ALL.iter().copied().collect();
@@ -139,12 +142,13 @@ fn the_local_example_has_the_ports_of_etcds_own_example() {
 fn the_three_host_example_has_the_expected_settings() {
     let loaded = load(&root().join("config/three-hosts.toml")).expect("config/three-hosts.toml");
     assert_eq!(loaded.warnings, []);
+    crate::choices::check(&loaded, None).expect("no open choice");
     let spec = loaded.spec;
     assert_eq!(spec.token, "etcd-cluster-conf");
     let third = spec.node("etcd_conf3").expect("the third");
-    assert_eq!(third.listen_peer_urls, ["http://10.0.34.17:2380"]);
-    assert_eq!(third.listen_client_urls, ["http://10.0.34.17:2379", "http://127.0.0.1:2379"]);
-    assert_eq!(third.advertise_client_urls, ["http://10.0.34.17:2379"]);
+    assert_eq!(third.listen_peer_urls, ["https://10.0.34.17:2380"]);
+    assert_eq!(third.listen_client_urls, ["https://10.0.34.17:2379", "https://127.0.0.1:2379"]);
+    assert_eq!(third.advertise_client_urls, ["https://10.0.34.17:2379"]);
     assert_eq!(third.data_dir, Path::new("/data/etcd_data/etcd_conf"));
 }
 
@@ -399,9 +403,15 @@ flags = { peer-cert-allowed-cn = \"member\" }
     assert_eq!(node.environment[tls::MANAGER_TRUSTS], "/etc/c/pki/ca.pem");
 }
 
+/// The cluster whose IDs were read from a real etcd.
 fn three_hosts() -> ClusterSpec {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/three-hosts.toml");
-    load(&path).expect("a good spec").spec
+    let node = |number| {
+        format!("[[node]]\nname = 'etcd_conf{number}'\nhost = '10.0.34.{}'\n", 14 + number)
+    };
+    let text = "[cluster]\nname = 'conf'\ntoken = 'etcd-cluster-conf'\n[defaults]\nuser = 'root'\n\
+        flags.snapshot-count = 10_000\n";
+    let text = text.to_owned() + &[1, 2, 3].map(node).concat();
+    parse("/cluster.toml".as_ref(), &text).expect("a good spec").spec
 }
 
 fn record(spec: &ClusterSpec) -> Lineage {

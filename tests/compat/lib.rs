@@ -6,6 +6,7 @@
 mod a4f8a3e;
 mod c9e29d8;
 mod e3bad29;
+mod f80feda;
 mod golden;
 mod production;
 mod stable;

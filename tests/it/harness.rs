@@ -4,6 +4,7 @@
 pub(crate) mod api;
 pub(crate) mod cgroup;
 pub(crate) mod child;
+pub(crate) mod choices;
 pub(crate) mod cluster;
 pub(crate) mod ctl;
 pub(crate) mod damage;

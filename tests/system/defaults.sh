@@ -94,7 +94,7 @@ expect 0 stop; none || failed "a node is left after stop"
 # Follow the hint. `join` refuses a machine that has a cluster of its own.
 rm "$work/root$etc/cluster.toml"
 operator=(env -C /root HOME=/root XDG_CONFIG_HOME=/root/.config etcd-manager)
-run "${operator[@]}" init secure 127.0.0.1
+run "${operator[@]}" init secure 127.0.0.1 --no-auth
 run etcd-manager join --token-file /root/pki/tokens/127.0.0.1.token
 ! grep -qs DAEMON_ARGS "$work/root$etc/service.conf" || failed "join had to override the service's options"
 listens 2378 || failed "the agent is in single-machine mode, although agent.toml names a host"

@@ -496,7 +496,7 @@ refusals() {
 
     # An unrelated cluster with the same name shares the directory.
     replace_workstation; rm "$home/offline.key"
-    expect 0 init prod 10.0.0.3 --backup-to /mnt/nas/etcd
+    expect 0 init prod 10.0.0.3 --no-auth --backup-to /mnt/nas/etcd
     expect 0 apply --ssh root
     back_up
     cat "$home/offline.key" >>"$safe/offline.key"
@@ -508,7 +508,7 @@ refusals() {
 variations() {
     local restore=(restore --key-file offline.key --confirm-lost) open
     start 1 2 3
-    expect 0 init prod 10.0.0.1 --backup-to /mnt/nas/etcd
+    expect 0 init prod 10.0.0.1 --no-auth --backup-to /mnt/nas/etcd
     mv "$home/offline.key" "$safe"
     sed -i '/^include-ca/d' "$home/cluster.toml"
     expect 0 apply --ssh root

@@ -47,7 +47,7 @@ scenario_adopt() {
 
 scenario_join() {
     run systemctl stop etcd
-    manager init prod 127.0.0.1
+    manager init prod 127.0.0.1 --no-auth
     manager join --token-file pki/tokens/127.0.0.1.token
     mentions 'systemctl disable --now etcd'; mentions 'service etcd-nodes'
     manager apply

@@ -83,7 +83,7 @@ for at in 15 16 17; do
     seen "host $at: its agent is up" on $at test -e /run/etcd-manager.pid
 done
 {
-    printf '[cluster]\nname = "hosts"\ndir = "/var/lib/etcd-manager/hosts"\n[defaults]\nuser = "etcd"\n'
+    printf '[cluster]\nname = "hosts"\ndir = "/var/lib/etcd-manager/hosts"\n[tls]\nmode = "off"\n[defaults]\nuser = "etcd"\n'
     for at in 15 16 17; do printf '[[node]]\nname = "n%s"\nhost = "10.0.34.%s"\n' $at $at; done
 } >"$work/16/root/etc/etcd-manager/cluster.toml"
 apply() { on 16 etcd-manager apply /etc/etcd-manager/cluster.toml >"$work/said" 2>&1; }

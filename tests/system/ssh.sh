@@ -137,7 +137,7 @@ upgrades() {
 
 faults() {
     start 1 2 3 4
-    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3 --no-auth
     for part in refusals dropout members upgrades; do $part; echo "ok: $part, after $SECONDS s"; done
 }
 
@@ -276,7 +276,7 @@ jump() {
     printf '%s\n' "printf 'caf\\351\\n'" >"$work/2/root/root/.bashrc"
     # With the name taken, the nodes' unit on host 2 is etcd-nodes.
     printf '[Service]\nExecStart=/bin/false\n' >"$work/2/root/usr/lib/systemd/system/etcd.service"
-    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3 --no-auth
     sed -i 's/^/command="echo Log in as debian; exit 142" /' "$work/3/root/etc/ssh/authorized_keys"
     expect 5 apply --ssh root; mentions 'Log in as debian'
     cp "$work/id_ed25519.pub" "$work/3/root/etc/ssh/authorized_keys"
@@ -293,7 +293,7 @@ jump() {
     removals
     # The hosts can join another cluster.
     on 9 mv pki old-pki; rm "$home/cluster.toml"
-    expect 0 init next 10.0.0.1 10.0.0.2 10.0.0.3
+    expect 0 init next 10.0.0.1 10.0.0.2 10.0.0.3 --no-auth
     expect 0 apply --ssh root
     # Purging the package deletes agent.toml, and leaves the keys. Those of host 3 are in another directory.
     expect 0 destroy --confirm next

@@ -8,7 +8,7 @@ use spec::{BackupSpec, ClusterSpec};
 use super::{
     dirs::{BackupDirs, is_usable, keyring},
     error::{BackupError, Refusal},
-    notes, remote,
+    notes, remote, take,
 };
 use crate::cluster::AgentContext;
 
@@ -50,10 +50,29 @@ pub(crate) async fn check(
         if !is_operator {
             return Ok(String::new());
         }
+        check_secrets(cluster, desired, now.as_ref()).await?;
         check_keys(cluster, desired).await?;
         check_stores(cluster, desired, now.as_ref()).await
     };
     checked.await.map_err(|error: BackupError| error.context("[backup]"))
+}
+
+/// Kubernetes' data must not reach a new directory unencrypted. The default one is next to the
+/// member's own files, which are not encrypted either.
+async fn check_secrets(
+    cluster: &AgentContext,
+    desired: &BackupSpec,
+    now: Option<&BackupSpec>,
+) -> Result<(), BackupError> {
+    let is_plain = desired.key_file.is_none() && !desired.declines_encryption;
+    let new = desired.to.iter().find(|dir| now.is_none_or(|it| !it.to.contains(dir)));
+    if let Some(dir) = new.filter(|_| is_plain && !desired.is_implied)
+        && cluster.control.state().formed_lineage().is_some()
+        && Box::pin(take::holds_kubernetes(cluster)).await
+    {
+        return Err(Refusal::UnencryptedSecrets(dir.clone()).into());
+    }
+    Ok(())
 }
 
 async fn check_stores(

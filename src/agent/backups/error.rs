@@ -69,7 +69,7 @@ pub(crate) enum Refusal {
     #[error("no spec has been applied yet. Run `etcd-manager apply cluster.toml`")]
     NoSpec,
     #[error(
-        "the spec has no [backup] section. Add one that sets `to` to a backup directory, then run `etcd-manager apply` (docs/backups/reference.md)"
+        "backups are off. Upgrade any agent of version 1, or remove `enabled = false` under [backup] and run `etcd-manager apply` (docs/backups/reference.md)"
     )]
     NotConfigured,
     #[error("the cluster has not been created yet")]
@@ -92,6 +92,11 @@ pub(crate) enum Refusal {
         "{0}. If a colleague has replaced the keys, update your spec file instead, for example with `git pull`"
     )]
     KeyDropped(String),
+    #[error(
+        "{} would get the Secrets of Kubernetes unencrypted. Add the directory with `etcd-manager backup setup`, which creates the keys, or add `encryption = \"none\"` under [backup]",
+        .0.display()
+    )]
+    UnencryptedSecrets(PathBuf),
     #[error(transparent)]
     StoreConfig(ConfigError),
     /// Only a new backup helps: verifying this one again cannot.

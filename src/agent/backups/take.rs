@@ -223,6 +223,17 @@ async fn count_elsewhere(cluster: &AgentContext, revision: i64) -> Option<u64> {
     None
 }
 
+/// Whether a healthy node has the namespace that every API server creates, under the default prefix.
+pub(super) async fn holds_kubernetes(cluster: &AgentContext) -> bool {
+    for (_, launch) in sources(cluster).await.unwrap_or_default() {
+        let Ok(client) = client(cluster, &launch) else { continue };
+        if let Ok(found) = client.get("/registry/namespaces/kube-system").await {
+            return found.count > 0;
+        }
+    }
+    false
+}
+
 fn client(cluster: &AgentContext, launch: &Launch) -> Result<Client, BackupError> {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     host::client_of(&cluster.host, std::slice::from_ref(launch), options)

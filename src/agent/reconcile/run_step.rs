@@ -199,7 +199,7 @@ impl Reconciler {
             if is_upgrade {
                 let reason = format!(
                     "{action}: not started because the pre-upgrade backup failed: {why}. Fix the \
-                     cause, or remove `[backup]` from the spec"
+                     cause, or set `enabled = false` under [backup]"
                 );
                 return Some(StepOutcome::Over(GoalOutcome::Failed, reason));
             }

@@ -76,10 +76,12 @@ impl Operator {
              defaults.flags.snapshot-count = {}\n\
              supervise.ready-timeout = '{READY_TIMEOUT:?}'\n\
              update = {{ learner-steady = '200ms', learner-limit = '20s' }}\n\
-             recovery = {{ mode = '{mode}', after = '3s', cool-down = '10s', per-day = {REPAIRS_PER_DAY} }}\n",
+             tls.mode = 'off'\n\
+             recovery = {{ mode = '{mode}', max-loss = 10000, after = '3s', cool-down = '10s', per-day = {REPAIRS_PER_DAY} }}\n",
             self.setting
         );
-        text.extend(world.storage.as_ref().map(|it| it.settings.text()));
+        let backup = world.storage.as_ref().map(|it| it.settings.text());
+        text += backup.as_deref().unwrap_or("backup.enabled = false\n");
         for (node, incarnation) in world.nodes.iter().zip(&self.incarnations).take(self.size) {
             text += &format!(
                 "[[node]]\nname = '{}'\nhost = '{}'\nincarnation = {incarnation}\n",

@@ -7,7 +7,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("", "Create or update the cluster described in cluster.toml", "apply"),
     ("", "Check its health", "status"),
     ("", "Show the options and examples of a command", "help restore"),
-    ("init", "Prepare a cluster named prod on three hosts", "init prod 10.0.0.1 10.0.0.2 10.0.0.3 --auth"),
+    ("init", "Prepare a cluster named prod on three hosts", "init prod 10.0.0.1 10.0.0.2 10.0.0.3"),
     ("init", "Replace a lost workstation", "init prod --from s3://acme/etcd --offline-key offline.key"),
     ("join", "Join with a token that was copied to this host", "join --token-file 10.0.0.1.token"),
     ("token", "Create a token that is valid for one hour", "token 10.0.0.4 --ttl 1h"),

@@ -29,6 +29,7 @@ pub(crate) fn run(
         return check_agent_file(file, environment, ui);
     }
     let loaded = load(file, ui)?;
+    spec::choices::check(&loaded, None)?;
     let nodes = loaded.spec.nodes.len();
     let noun = if nodes == 1 { "node" } else { "nodes" };
     ui.line(&format!("{}: cluster {:?}, {nodes} {noun}", file.display(), loaded.spec.name));

@@ -66,6 +66,7 @@ protect = true
 ";
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Init {
     /// Name of the cluster; asked for on a terminal if missing
     #[arg(value_name = "NAME")]
@@ -74,9 +75,12 @@ pub(crate) struct Init {
     /// missing
     #[arg(value_name = "HOST")]
     hosts: Vec<String>,
-    /// Enable etcd's authentication, with your certificate as the administrator
-    #[arg(long)]
+    /// Enable etcd's authentication, with your certificate as the administrator [default]
+    #[arg(long, overrides_with = "no_auth")]
     auth: bool,
+    /// Leave authentication off, so that every client with a certificate can use all keys
+    #[arg(long, overrides_with = "auth", conflicts_with_all = ["from", "key_file", "operator"])]
+    no_auth: bool,
     /// Run this stock etcd instead of etcd-node: a binary, or a release's .tar.gz; once for each
     /// architecture
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
@@ -144,7 +148,7 @@ pub(crate) async fn run(
     let protect = if init.protect { PROTECT } else { "" };
     let stock = Box::pin(Stock::read(&init.etcd)).await?;
     let text =
-        spec_text(&name, &hosts, stock.as_ref()) + protect + if init.auth { AUTH } else { "" };
+        spec_text(&name, &hosts, stock.as_ref()) + protect + if init.no_auth { "" } else { AUTH };
     let ledger = Ledger { pki: file.with_file_name("pki") };
     let backups = plan_backups(init, &file, &text, &ledger, environment)?;
     let text = backups.as_ref().map_or(text, |setup| setup.after.text.clone());
@@ -364,7 +368,9 @@ mod tests {
                 Path::new("/w/cluster.toml"),
                 &(spec_text(name, &hosts, None) + PROTECT + AUTH),
             );
-            let spec::Loaded { spec, warnings, .. } = loaded.unwrap();
+            let loaded = loaded.unwrap();
+            spec::choices::check(&loaded, None).unwrap();
+            let spec::Loaded { spec, warnings, .. } = loaded;
             assert!(warnings.is_empty(), "{warnings:?}");
             assert_eq!(spec.etcd_version, base::versions::NodeVersion::ALL.last().copied());
             assert!(spec.nodes.iter().map(|node| &node.host).eq(&hosts));

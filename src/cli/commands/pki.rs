@@ -25,6 +25,7 @@ use pki::{
     store::{Holder, IssueRequest, REPLACE_EXPIRED_CA, Store, leaf},
 };
 use spec::{
+    ClusterSpec,
     accounts::Login,
     tls::{HOSTS_DIR, bare, names_of_host},
 };
@@ -36,6 +37,7 @@ use crate::{
         locate::{PkiDirArgs, PkiLocation},
         records,
     },
+    edit_spec,
     ui::Ui,
     variables::PASSWORD_FILE,
 };
@@ -197,7 +199,11 @@ fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outc
         );
         return Err(Failure::new(REFUSED, text));
     }
-    let spec = found.spec.as_ref().filter(|_| init.location.spec.is_some());
+    let mut spec = found.spec;
+    if let Some(spec) = spec.as_mut().filter(|_| !store.authority_file().exists()) {
+        protect(spec, ui)?;
+    }
+    let spec = spec.as_ref().filter(|_| init.location.spec.is_some());
     let of_spec = spec.map(|spec| spec.name.clone());
     let name = init.name.clone().or(of_spec).unwrap_or_else(|| "etcd".to_owned());
     let made = store.create(&name)?;
@@ -221,6 +227,21 @@ fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outc
         print(&store.issue_host(&request, spec.renewal)?, ui);
     }
     Ok(Outcome::Done)
+}
+
+/// Turns on the protections that the spec of a new CA leaves open, before they shape any certificate.
+fn protect(spec: &mut ClusterSpec, ui: &mut Ui) -> Result<(), Failure> {
+    if spec.pki.is_none() {
+        return Ok(());
+    }
+    let before = spec::load(&spec.source)?;
+    let after = spec::choices::protect_tls(&before)?;
+    edit_spec::write(&spec.source, &before.text, &after.text)?;
+    for change in spec::settings::changes(&before, &after) {
+        ui.line(&format!("edited   {}: turned on {}", spec.source.display(), change.key));
+    }
+    *spec = after.spec;
+    Ok(())
 }
 
 async fn issue_certificate(

@@ -211,7 +211,7 @@ pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) 
         return answer;
     }
     let Some(backup) = &report.backup else {
-        return answer(Level::Warning, "ALL DATA", "the spec has no [backup] section");
+        return answer(Level::Warning, "ALL DATA", "backups are off");
     };
     let Some(range) = backup.restorable else {
         let own = report.hosts.iter().find(|it| it.host == report.agent.host);

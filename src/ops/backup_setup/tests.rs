@@ -24,9 +24,8 @@ fn a_repeated_setup_keeps_its_keys_and_its_spec() {
         let first = plan(&dir, &text, "s3://b/x").unwrap();
         assert!(RealDisk.list(dir.path()).unwrap().is_empty());
         let after = first.after.spec.backup.as_ref().unwrap();
-        assert!(
-            after.include_ca && after.stores.len() == 1 && after.is_staging == backup.is_empty()
-        );
+        assert!(after.include_ca && after.stores.len() == 1 && !after.is_staging);
+        assert_eq!(after.fit_disk, backup.is_empty(), "the default directory keeps its rules");
         assert_eq!(first.after.text.contains("# mine"), backup.contains("# mine"));
         first.write(&RealDisk).unwrap();
         for text in [&text, &first.after.text] {

@@ -403,7 +403,7 @@ pub async fn spec_of(backup_source: &BackupSource) -> Result<ClusterSpec, Failur
     let (spec, _) =
         connect::spec_or_applied(&backup_source.spec_file, &backup_source.agent_options).await?;
     if spec.backup.is_none() {
-        let text = "the spec has no [backup] section; pass `--from DIR` to read backups from a directory (docs/backups/reference.md)";
+        let text = "the spec turns backups off; pass `--from DIR` to read backups from a directory (docs/backups/reference.md)";
         return Err(Failure::new(USAGE, text));
     }
     Ok(spec)

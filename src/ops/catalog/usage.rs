@@ -143,7 +143,7 @@ async fn ask_cluster(
     }
     let (spec, _) = connect::spec_or_applied(&source.spec_file, &source.agent_options).await?;
     if spec.backup.is_none() {
-        let text = "cannot measure the key space: the spec has no [backup] section. Run `etcd-manager ctl snapshot save PATH --endpoints MEMBER_URL`, then `etcd-manager backup usage --from-snapshot PATH`";
+        let text = "cannot measure the key space: the spec turns backups off. Run `etcd-manager ctl snapshot save PATH --endpoints MEMBER_URL`, then `etcd-manager backup usage --from-snapshot PATH`";
         return Err(Failure::new(USAGE, text));
     }
     let Some(mut agent) = connect::find_agent(&spec, &source.agent_options).await else {

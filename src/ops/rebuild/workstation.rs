@@ -100,7 +100,7 @@ impl Recovered {
         let mut source = RebuildSource::open(request, environment)?;
         let (kit, unreadable) = source.kit()?;
         source.warnings.extend(unreadable);
-        let mut loaded = spec::parse(file, &kit.spec)?;
+        let mut loaded = spec::choices::write_out(&spec::parse(file, &kit.spec)?)?;
         let stored = spec::parse(kit.spec_source.as_ref(), &kit.spec)?.spec;
         if let Some(name) = request.cluster.filter(|name| *name != stored.name) {
             return Err(Refusal::OtherCluster { found: stored.name, expected: name.into() }.into());

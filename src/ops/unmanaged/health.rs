@@ -132,6 +132,12 @@ pub(super) async fn diagnose_from(
     if status.healthy_voters == status.voters && !has_failure {
         findings.push(Finding::passed(Check::Cluster, status.summary()));
     }
+    let exposed = view.members.iter().filter(|member| {
+        member.client_urls.iter().chain(&member.peer_urls).any(|it| spec::is_exposed_plaintext(it))
+    });
+    let exposed = Vec::from_iter(exposed.map(|member| view.name_of(member.id)));
+    let remedy = "configure TLS for clients and peers, or adopt the cluster and turn it on there (docs/access/tls.md)";
+    findings.extend(crate::doctor::exposure::plaintext(&exposed, remedy));
     let mut open = Vec::new();
     for MemberAnswer { reader, .. } in view.healthy_voters() {
         let url = reader.url.as_str();

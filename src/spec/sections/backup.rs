@@ -9,42 +9,48 @@ use std::{
 use crate::{
     backup::{BackupSpec, BackupTimes, Jitter, Retention},
     diagnostic::{Code, Report},
+    keys::Table,
     paths::{path, resolve},
-    raw::{Located, Section},
+    raw::{Located, RawSpec, Section},
     schedule::{next_time, spelled_out},
     secrets::AGE_KEY,
     store_url::StoreUrl,
 };
 
-/// The staging directory under `[cluster] dir`, used if `to` names only object stores.
-const STAGING: &str = "backups";
+/// The directory under `[cluster] dir` that is used if `to` names none.
+const DEFAULT_DIR: &str = "backups";
 const SCRATCH: &str = "backup-scratch";
 const EVERY: Duration = Duration::from_secs(60 * 60);
 const DELTA_EVERY: Duration = Duration::from_secs(10);
 const KEEP_DELTAS: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Reads the table, if there is one. Also returns its directories, for the collision check.
+/// Reads the table, unless it turns backups off. Also returns its directories, for the collision
+/// check.
 pub(crate) fn read(
-    section: &Section,
+    raw: &RawSpec,
     cluster: &str,
     base: &Path,
-    dir: &Path,
+    dir: &Located<PathBuf>,
     report: &mut Report<'_>,
 ) -> Option<(BackupSpec, Vec<Located<PathBuf>>)> {
+    let section = raw.section(Table::Backup);
+    if section.switch("enabled").is_some_and(|on| !*on.value) {
+        return None;
+    }
     let (mut dirs, stores) = destinations(section, base, report);
     let staging = store_span(section).filter(|_| dirs.is_empty());
     let is_staging = staging.is_some();
-    dirs.extend(staging.map(|span| Located::new(dir.join(STAGING), span)));
+    let has_default_dir = section.given("to").is_none();
+    let default = staging.or_else(|| has_default_dir.then(|| dir.span.clone()));
+    let dir = &dir.value;
+    dirs.extend(default.map(|span| Located::new(dir.join(DEFAULT_DIR), span)));
     let to: Vec<PathBuf> = dirs.iter().map(|directory| directory.value.clone()).collect();
-    if to.is_empty() {
-        let span = section.given("to").unwrap_or(&section.span);
-        if !span.is_empty() {
-            let reason = "[backup] has no destination";
-            let remedy = "add a directory, such as `to = \"/var/backups/etcd\"`, under [backup]";
-            report.error(Code::MissingKey, span, reason, remedy);
-        }
+    if let Some(span) = section.given("to").filter(|_| to.is_empty()) {
+        let remedy = "add a directory, such as \"/var/backups/etcd\", or remove `to`";
+        report.error(Code::MissingKey, span, "[backup] has no destination", remedy);
         return None;
     }
+    check_encryption(section, report);
     let duration = |key: &str| section.duration(key).map(|given| *given.value);
     let whole = |key: &str| section.whole(key).and_then(|given| u64::try_from(*given.value).ok());
     let count = |key: &str, default: u32| {
@@ -76,12 +82,14 @@ pub(crate) fn read(
         },
         max_local_bytes: whole("max-local-bytes")
             .filter(|local| whole("max-bytes").is_none_or(|all| *local < all)),
-        fit_disk: section.switch("fit-disk").is_some_and(|on| *on.value),
+        fit_disk: section.switch("fit-disk").map_or(has_default_dir, |on| *on.value),
+        is_implied: !raw.has(Table::Backup),
         to,
         is_staging,
         stores,
         credentials_file: path(section, "credentials-file", base).map(|file| file.value),
         key_file: path(section, "key-file", base).map(|file| file.value),
+        declines_encryption: section.given("encryption").is_some(),
         recipients: recipients(section, report),
         include_ca: include_ca(section, report),
     };
@@ -132,6 +140,18 @@ fn destinations(
         }
     }
     (dirs, stores)
+}
+
+fn check_encryption(section: &Section, report: &mut Report<'_>) {
+    let Some(given) = section.text("encryption") else { return };
+    if given.value != "none" {
+        let reason = format!("unknown encryption {:?}", given.value);
+        let remedy = "the only value is \"none\". To encrypt backups, remove the key and run `etcd-manager backup setup`";
+        report.error(Code::OutOfRange, &given.span, reason, remedy);
+    } else if section.given("key-file").is_some() {
+        let reason = "`encryption = \"none\"` conflicts with `key-file`";
+        report.error(Code::KeysConflict, &given.span, reason, "remove one of them");
+    }
 }
 
 fn include_ca(section: &Section, report: &mut Report<'_>) -> bool {
@@ -221,8 +241,24 @@ mod tests {
         assert_eq!((backup.keep.last, backup.keep.daily), (9, 7));
         assert!(backup.verify);
         assert_eq!(backup.deltas, Some(Duration::from_secs(10)));
-        let plain = parse("/c/cluster.toml".as_ref(), SPEC).unwrap().spec;
-        assert_eq!((plain.entry_version, plain.backup), (1, None));
+        assert!(!backup.fit_disk && !backup.is_implied);
+    }
+
+    #[test]
+    fn a_spec_has_local_backups_that_fit_the_disk_unless_it_turns_them_off() {
+        let read = |table: &str| parse("/c/cluster.toml".as_ref(), &format!("{SPEC}{table}"));
+        for (table, version) in [("", 1), ("[backup]\nevery = '2h'", 21)] {
+            let spec = read(table).unwrap().spec;
+            let backup = spec.backup.unwrap();
+            assert_eq!(backup.to, [PathBuf::from("/c/data/backups")]);
+            assert!(backup.fit_disk && backup.verify && !backup.is_staging);
+            assert_eq!((backup.is_implied, spec.entry_version), (table.is_empty(), version));
+        }
+        let off = read("[backup]\nenabled = false").unwrap().spec;
+        assert_eq!((off.backup, off.entry_version), (None, 21));
+        for wrong in ["to = []", "encryption = 'age'", "encryption = 'none'\nkey-file = 'k'"] {
+            read(&format!("[backup]\n{wrong}")).unwrap_err();
+        }
     }
 
     #[test]

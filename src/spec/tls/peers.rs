@@ -4,7 +4,7 @@
 //! no user's or application's is, so one constant flag separates them. Adding a member therefore
 //! restarts no other.
 
-use super::Tls;
+use super::{MANAGER_TRUSTS, Tls};
 use crate::{
     cluster::NodeSpec,
     diagnostic::{Code, Report},
@@ -50,10 +50,19 @@ pub(crate) fn check_allow_lists(tls: &Tls, sections: [&Section; 2], report: &mut
 impl Tls {
     /// Whether a peer port admits users and applications although the spec does not ask for that.
     pub(crate) fn leaves_peer_port_open(&self, nodes: &[&NodeSpec]) -> bool {
-        let has_list = |node: &&NodeSpec| {
-            ALLOW_LISTS.iter().any(|flag| node.flags.get(*flag).is_some_and(|it| !it.is_empty()))
-        };
-        self.managed.is_some() && self.restricts_peers.is_none() && !nodes.iter().all(has_list)
+        let is_open = nodes.iter().any(|node| node.admits_clients_as_peers());
+        self.managed.is_some() && self.restricts_peers.is_none() && is_open
+    }
+}
+
+impl NodeSpec {
+    /// Whether the peer port trusts the clients' CA, and has no allow-list.
+    #[must_use]
+    pub fn admits_clients_as_peers(&self) -> bool {
+        let clients = self.flags.get("trusted-ca-file");
+        let clients = clients.or_else(|| self.environment.get(MANAGER_TRUSTS));
+        clients.is_some_and(|ca| self.flags.get("peer-trusted-ca-file") == Some(ca))
+            && !ALLOW_LISTS.iter().any(|flag| self.has_flag(flag))
     }
 }
 

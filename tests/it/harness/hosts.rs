@@ -197,6 +197,8 @@ impl Hosts {
         let binary = self.binary.as_ref().map_or_else(String::new, |binary| {
             format!("[defaults]\nbinary = \"{}\"\n", binary.display())
         });
+        let plaintext = if extra.contains("[tls]") { "" } else { "\n[tls]\nmode = \"off\"\n" };
+        let extra = super::choices::declined(&format!("{extra}{plaintext}"));
         let mut spec =
             format!("[cluster]\nname = \"many\"\ndir = \"{root}/data\"\n\n{binary}{extra}\n");
         for number in &self.numbers {

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{ctl::Said, logs, oracle, ports::Port, wait};
+use super::{choices, ctl::Said, logs, oracle, ports::Port, wait};
 
 /// A managed cluster in its own directory. Dropping it kills all its processes.
 #[derive(Debug)]
@@ -43,6 +43,7 @@ impl Managed {
     /// Rewrites the spec with only the nodes at these indexes.
     #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn write_spec_of(&self, nodes: &[usize], extra: &str) -> Result<()> {
+        let extra = choices::declined(extra);
         let mut spec = format!("[cluster]\nname = \"it\"\ndir = \"data\"\n\n{extra}\n");
         for at in nodes {
             let (client, peer) = &self.ports[*at];

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{note, panics, skip, soak};
+use super::{choices, note, panics, skip, soak};
 
 /// A release that today's programs must work with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +65,7 @@ impl Release {
             )));
         }
         panics::declare_for_release();
+        choices::allow_only_released_keys();
         Ok(path)
     }
 

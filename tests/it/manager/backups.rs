@@ -451,7 +451,13 @@ fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Res
             "{command}: {output}"
         );
     }
-    Ok(())
+    // So is a new directory that would get the Secrets of Kubernetes unencrypted.
+    managed.write_spec("[backup]\nto = [\"backups\", \"nas\"]\n")?;
+    managed.ended(&["plan"], 0)?;
+    managed.ended(&["ctl", "put", "/registry/namespaces/kube-system", "x"], 0)?;
+    managed.ended(&["apply", "--yes"], 5)?;
+    managed.write_spec("[backup]\nto = [\"backups\", \"nas\"]\nencryption = \"none\"\n")?;
+    managed.ended(&["plan"], 0).map(drop)
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn an_agent_of_another_cluster_is_left_alone() -> Result<()> {
     hosts.apply()?;
     let dir = hosts.spec().parent().context("the path has no parent directory")?.to_owned();
     let other = format!(
-        "[cluster]\nname = \"other\"\ndir = \"{}\"\n[[node]]\nname = \"o18\"\nhost = \"10.0.34.18\"\n",
+        "[cluster]\nname = \"other\"\ndir = \"{}\"\n[tls]\nmode = \"off\"\n[[node]]\nname = \"o18\"\nhost = \"10.0.34.18\"\n",
         dir.join("other-data").display()
     );
     fs::write(dir.join("other.toml"), other)?;

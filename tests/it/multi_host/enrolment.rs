@@ -178,7 +178,7 @@ fn init_resumes_and_overwrites_nothing() -> Result<()> {
         site.expect(2, OPERATOR, &format!("etcd-manager init {arguments}"))?;
     }
     ensure!(fs::read_dir(site.root.join("work"))?.next().is_none(), "a refusal wrote files");
-    let init = format!("etcd-manager init prod {THREE}");
+    let init = format!("etcd-manager init prod {THREE} --no-auth");
     site.expect(0, OPERATOR, &init)?;
     site.expect(0, OPERATOR, "etcd-manager check && test -z \"$(find pki/tokens -perm /077)\"")?;
     let advice = site.expect(4, OPERATOR, "etcd-manager status")?.err;

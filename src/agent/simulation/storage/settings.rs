@@ -64,7 +64,11 @@ impl Settings {
     pub(in crate::simulation) fn text(self) -> String {
         let Self { every, delta_every, keep_last, keep_deltas, has_small_disks, .. } = self;
         let bucket = if self.has_bucket() { format!(", '{BUCKET}'") } else { String::new() };
-        let key = if self.encrypts { format!(", key-file = '{KEY_FILE}'") } else { String::new() };
+        let key = if self.encrypts {
+            format!(", key-file = '{KEY_FILE}'")
+        } else {
+            ", encryption = 'none'".to_owned()
+        };
         format!(
             "backup = {{ to = ['{DIRECTORY}'{bucket}], every = '{every:?}', delta-every = '{delta_every:?}', \
              keep-last = {keep_last}, keep-hourly = 0, keep-daily = 0, keep-weekly = 0, keep-monthly = 0, \

@@ -231,7 +231,8 @@ fn generate(
             let dir = Some(format!("data-{}", around.name).into());
             generate(file, nodes, Surroundings { dir, ..around }, auth)
         }
-        parsed => parsed.map_err(|errors| reasons(&errors)),
+        Err(errors) => Err(reasons(&errors)),
+        Ok(loaded) => spec::choices::write_out(&loaded).map_err(|error| error.to_string()),
     }
 }
 

@@ -18,11 +18,7 @@ use pki::{
     rotate::RotationState,
     store::{Store, leaf},
 };
-use spec::{
-    Binary, ClusterSpec, Loaded,
-    edit::{self, EditError},
-    tls::RESTRICT_PEERS,
-};
+use spec::{Binary, ClusterSpec, Loaded, edit, tls::RESTRICT_PEERS};
 use tls::authority::parse_all;
 use wire::agentpb::PlanRequest;
 
@@ -95,11 +91,7 @@ pub(crate) async fn run(
 /// The spec with `restrict-peers`. The key is `false` if allow-lists take its place, since
 /// its presence is what proves that every agent accepts the new certificates.
 fn restricted(spec: &ClusterSpec, text: &str) -> Result<Loaded, Failure> {
-    let edited = edit::add_tls_switch(&spec.source, text, RESTRICT_PEERS, spec.has_open_peer_port);
-    edited.map_err(|error| match error {
-        EditError::Spec(errors) => errors.into(),
-        error => Failure::new(REFUSED, error.to_string()),
-    })
+    Ok(edit::add_tls_switch(&spec.source, text, RESTRICT_PEERS, spec.has_open_peer_port)?)
 }
 
 /// Fails unless every agent answers, nothing is paused, and the cluster accepts the new spec.

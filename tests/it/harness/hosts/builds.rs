@@ -53,6 +53,8 @@ impl Hosts {
     pub(crate) fn of_release(release: Release, count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.agents_have = AgentsHave::OwnPrograms;
+        // Finding the release's programs keeps the keys that it lacks out of the spec.
+        Build::Released(release).programs()?;
         hosts.write_spec(extra)?;
         for number in hosts.all.clone() {
             hosts.install(number, Build::Released(release))?;

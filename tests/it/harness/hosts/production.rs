@@ -12,7 +12,10 @@ use anyhow::{Context, Result, ensure};
 use toml::{Table, Value};
 
 use super::{AgentsHave, Build, Hosts, builds::PROGRAMS};
-use crate::harness::oracle::{Kind, Version};
+use crate::harness::{
+    choices,
+    oracle::{Kind, Version},
+};
 
 /// The cluster's name.
 const NAME: &str = "many";
@@ -143,7 +146,9 @@ impl Hosts {
         hosts.install_on_workstation(profile.build)?;
 
         let addresses: Vec<String> = hosts.numbers.iter().map(|it| hosts.host(*it)).collect();
-        let mut init = [&["init", NAME], options].concat();
+        // The test enables authentication itself, unless it passes `--auth`. Releases need no option.
+        let default = if profile.build == Build::This { &["--no-auth"][..] } else { &[] };
+        let mut init = [&["init", NAME], default, options].concat();
         init.extend(addresses.iter().map(String::as_str));
         hosts.succeed(&init)?;
         hosts.production = Some(Production { initial: hosts.read_spec()?, server, disk_mb });
@@ -208,6 +213,7 @@ impl Hosts {
     pub(crate) fn edit_spec(&self, edit: impl FnOnce(&mut Table) -> Result<()>) -> Result<()> {
         let mut spec = self.read_spec()?;
         edit(&mut spec)?;
+        choices::decline(&mut spec);
         fs::write(self.spec(), toml::to_string(&spec)?).context("write cluster.toml")
     }
 
@@ -231,7 +237,7 @@ impl Hosts {
         merge_text(&mut spec, BALLAST)?;
         if production.server == Kind::Real33 {
             // This version can neither restrict its peers nor set the bcrypt cost.
-            spec["tls"].as_table_mut().context("[tls]")?.remove("restrict-peers");
+            merge_text(&mut spec, "tls.restrict-peers = false")?;
         } else {
             merge_text(&mut spec, "[defaults.flags]\nbcrypt-cost = 4")?;
         }
@@ -250,6 +256,7 @@ impl Hosts {
         });
         spec.insert("node".to_owned(), Value::Array(nodes.collect()));
         merge_text(&mut spec, settings)?;
+        choices::decline(&mut spec);
         Ok(toml::to_string(&spec)?)
     }
 

@@ -86,7 +86,7 @@ impl Site {
 
     /// Runs `init` for these hosts. The spec gets no ballast, which would fill the test's disk.
     pub(super) fn init(&self, hosts: &str) -> Result<()> {
-        self.expect(0, OPERATOR, &format!("etcd-manager init prod {hosts}"))?;
+        self.expect(0, OPERATOR, &format!("etcd-manager init prod {hosts} --no-auth"))?;
         self.expect(0, OPERATOR, "sed -i 's/^auto = true/&\\nballast = 0/' cluster.toml").map(drop)
     }
 

@@ -70,7 +70,7 @@ function draw() {
     : "Listing the backups…";
   fill(
     byId("no-backups"),
-    backup === null ? "Backups are off. Add a [backup] section to the spec to enable them." : empty,
+    backup === null ? "Backups are off. See the key enabled under [backup] in the spec." : empty,
   );
   if (!timeline || isEmpty) return;
 
