@@ -150,7 +150,7 @@ impl Job<'_> {
             return Err(Failure::new(REFUSED, text));
         }
         self.check(&summary, keys.index)?;
-        let deleter = if arguments.delete { Some(self.deleter().await?) } else { None };
+        let deleter = if arguments.delete { Some(self.deleter(&keys).await?) } else { None };
         if arguments.dry_run {
             return Ok("Dry run: nothing was changed.".to_owned());
         }
@@ -275,7 +275,16 @@ impl Job<'_> {
         Ok(())
     }
 
-    async fn deleter(&self) -> Result<Deleter, Failure> {
+    async fn deleter(&self, keys: &V2Keys) -> Result<Deleter, Failure> {
+        let since = self.copied_at.filter(|index| *index > 0);
+        let written = since.map_or_default(|index| plan::written_since(&keys.nodes, index));
+        if written.count > 0 {
+            let text = format!(
+                "cannot delete the v2 keys: since the last copy, a v2 client has written {}; nothing was changed. Switch that client to API v3, or stop it. Then copy its keys by running the command without `--delete`",
+                listed(&written)
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
         if self.cluster.spec.backup.is_none() {
             let text = "--delete takes a backup first, but the spec turns backups off; nothing was changed. Remove `enabled = false` under [backup], and apply it";
             return Err(Failure::new(REFUSED, text));
@@ -332,7 +341,16 @@ impl Job<'_> {
             ));
         }
         // A deletion's condition covers the key, but not the TTLs of its directories.
-        let saved = plan::pairs(&self.source.current().await?.nodes, &self.arguments.prefix.0);
+        let current = self.source.current().await?.nodes;
+        let saved = plan::pairs(&current, &self.arguments.prefix.0);
+        let mut changed = plan::written_since(&current, keys.index);
+        plan::deleted_since(pairs, &saved).for_each(|pair| changed.add(pair.v2_key.as_bytes()));
+        if changed.count > 0 {
+            return Err(Failure::failed(format!(
+                "cannot delete the v2 keys: a v2 client has changed {} during this run. No v2 key was deleted. Switch that client to API v3, or stop it. Then copy its keys by running the command without `--delete`",
+                listed(&changed)
+            )));
+        }
         self.reporter.step("Deleting the v2 keys".to_owned());
         let deletable = plan::deletable(pairs, verified, &saved);
         deleter.keys(&deletable, self.reporter).await?;

@@ -119,6 +119,23 @@ pub(super) fn pairs(nodes: &[V2Node], prefix: &[u8]) -> Vec<Pair> {
     pairs
 }
 
+/// The keys and directories that a client has written after the v2 index `since`.
+pub(super) fn written_since(nodes: &[V2Node], since: u64) -> Tally {
+    let mut written = Tally::default();
+    let newer = nodes.iter().filter(|node| node.modified_index > since);
+    newer.for_each(|node| written.add(node.key.as_bytes()));
+    written
+}
+
+/// The keys of `before` that a client has deleted. A key with a TTL may have expired instead.
+pub(super) fn deleted_since<'a>(
+    before: &'a [Pair],
+    now: &'a [Pair],
+) -> impl Iterator<Item = &'a Pair> {
+    let is_gone = |pair: &Pair| now.binary_search_by(|it| it.key.cmp(&pair.key)).is_err();
+    before.iter().filter(move |pair| pair.expires_ms.is_none() && is_gone(pair))
+}
+
 /// The paths of the directories that contain `key`. The root is the empty string.
 pub(super) fn ancestors(key: &str) -> impl Iterator<Item = &str> {
     key.match_indices('/').filter_map(|(at, _)| key.get(..at))

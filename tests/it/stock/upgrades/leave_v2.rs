@@ -80,8 +80,7 @@ async fn expect_copies(client: &Client, others: usize) -> Result<()> {
 }
 
 /// Runs `--delete` while a client updates a key, which must never find that key missing.
-fn delete_during_updates(managed: &Managed, options: &str) -> Result<Value> {
-    assert_eq!(v2(managed, "PUT", "/busy/key?value=0")?, 201);
+fn delete_during_updates(managed: &Managed, options: &str) -> Result<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -93,7 +92,7 @@ fn delete_during_updates(managed: &Managed, options: &str) -> Result<Value> {
         let result = migrate(managed, options, 1);
         is_done.store(true, Ordering::Relaxed);
         writer.join().ok().context("the writer panicked")??;
-        Ok(result?.1)
+        result.map(drop)
     })
 }
 
@@ -132,13 +131,16 @@ async fn migrate_v2_loses_neither_a_v3_value_nor_a_changed_v2_key() -> Result<()
     }
     migrate(&managed, &format!("--prefix /typo {delete} --accept-v3-changes --dry-run"), 0)?;
     migrate(&managed, &format!("--prefix /old {delete}00"), 5)?;
-    let result = delete_during_updates(&managed, &format!("--prefix /old {delete}"))?;
-    assert_eq!(result["remaining"]["examples"], json!(["/busy/key", "/busy"]));
+    assert_eq!(v2(&managed, "PUT", "/busy/key?value=0")?, 201);
+    migrate(&managed, &format!("--prefix /old {delete}"), 5).context("written since the copy")?;
+    delete_during_updates(&managed, "--prefix /first-copy --delete --confirm it")?;
+    ensure_safety_eq!(v2(&managed, "GET", "/app/config")?, 200);
+    let (_, result) =
+        migrate(&managed, &format!("--prefix /old --copied-at {}", result["copied_at"]), 0)?;
+    let delete = format!("--delete --confirm it --copied-at {}", result["copied_at"]);
+    let (_, result) = migrate(&managed, &format!("--prefix /old {delete}"), 0)?;
+    assert_eq!(result["remaining"]["count"], 0);
     let backup = result["backup"].as_str().context("a backup")?;
-    assert_eq!(
-        migrate(&managed, &format!("--prefix /old {delete}"), 0)?.1["remaining"]["count"],
-        0
-    );
     let found = copies(&client).await?;
     assert_eq!((found["/app/config"].0.as_str(), found["/busy/key"].0.as_str()), ("newer", "0"));
     assert!(!found.contains_key("/_top"));
