@@ -93,7 +93,7 @@ impl Managed {
     #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
     pub(crate) fn apply(&self) -> Result<Duration> {
         let start = Instant::now();
-        tokio::task::block_in_place(|| self.run(&["apply", "cluster.toml"]))?;
+        tokio::task::block_in_place(|| self.run(&["apply", "cluster.toml", "--yes"]))?;
         Ok(start.elapsed())
     }
 

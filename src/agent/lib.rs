@@ -87,7 +87,7 @@ pub use recovery::{
     view::{Conclusion, LossView, VoterClass},
 };
 pub use requests::drain::{DRAIN_INTERRUPTS, DRAIN_INTERRUPTS_CODE};
-pub use requests::protection::{REVIEWED, review};
+pub use requests::protection::review;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
 #[cfg(feature = "testing")]

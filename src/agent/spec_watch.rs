@@ -1,6 +1,6 @@
 //! Watches this host's spec file. Once a writer has closed it, the edit is validated, its plan is
-//! logged, and it is applied if `auto-apply` is set. An edit applies only to the revision that the
-//! file last matched, so it cannot overwrite a newer spec from another host.
+//! logged, and it is applied if `auto-apply` is set and it has no risks. An edit applies only to the
+//! revision that the file last matched, so it cannot overwrite a newer spec from another host.
 
 pub(crate) mod equal_specs;
 mod observed;
@@ -19,6 +19,7 @@ use notify::{
     EventKind, RecursiveMode, Watcher,
     event::{AccessKind, AccessMode},
 };
+use plan::view::PlanView;
 use spec::{Ancestry, ApplyOptions, ClusterSpec, Goal, Loaded, NodeSpec, SpecErrors};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::StreamExt;
@@ -42,8 +43,6 @@ use crate::{
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// The timeout for applying an edit.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// How long an edit that removes members must stay unchanged before it is applied.
-const REMOVAL_PAUSE: Duration = Duration::from_secs(10);
 /// Interval for polling the file's metadata. Changes behind a symlink or on a network file system
 /// cause no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,8 +56,6 @@ enum Again {
     Undelivered,
     /// The edit was refused for a reason that may be temporary.
     Refused,
-    /// The edit removes members, so the file may be only partly written.
-    Removal,
 }
 
 impl Again {
@@ -67,7 +64,6 @@ impl Again {
             Self::Unfinished => Duration::from_millis(200),
             Self::Undelivered => Duration::from_secs(20),
             Self::Refused => Duration::from_secs(60),
-            Self::Removal => REMOVAL_PAUSE,
         }
     }
 }
@@ -190,7 +186,6 @@ fn read(
     last_seen: &mut SpecFileState,
 ) -> Result<Loaded, Option<Again>> {
     let Some(loaded) = load_unwritten(source) else {
-        last_seen.forget_removal();
         if let Some(warning) = last_seen.note_open(cluster) {
             warn(cluster, Some(warning));
         }
@@ -198,7 +193,6 @@ fn read(
     };
     last_seen.note_closed();
     loaded.map_err(|errors| {
-        last_seen.forget_removal();
         let file = source.display();
         let warning = if source.exists() {
             tracing::warn!("rejected the edit of {file}; the cluster is unchanged:\n{errors}");
@@ -270,42 +264,31 @@ async fn on_touch(
         warn(cluster, Some(warning));
         return None;
     }
-    if let Some(warning) = removal(cluster, &loaded, last_seen) {
-        let warning = format!("the edit of {} {warning}", source.display());
-        tracing::info!("{warning}");
-        warn(cluster, Some(warning));
-        last_seen.forget(cluster);
-        return Some(Again::Removal);
-    }
     offer(router, source, state.spec_revision(), loaded, last_seen).await
 }
 
-/// The warning for an edit that `protect` does not allow without a confirmation.
+/// The warning for an edit that needs a confirmation, which a file cannot give.
 async fn needs_operator(
     cluster: &AgentContext,
     state: &ControlState,
     loaded: &Loaded,
 ) -> Option<String> {
-    let applied = state.spec.as_ref().filter(|_| protection::is_on(cluster))?;
-    let earlier = state.earlier_specs.iter().map(|it| (it.revision, it.text.as_str()));
-    let base = plan::review::older_base(
-        &loaded.text,
-        &applied.text,
-        earlier,
-        protection::rolled_back_to(state),
-    );
-    let (effect, option) = if let Some(base) = base {
-        (format!("undoes changes made since revision {base}"), " --revert")
+    let current = cluster.spec().ok().flatten()?;
+    let copy = state.earlier_specs.iter().rfind(|it| it.text == loaded.text);
+    let effect = if let Some(copy) = copy.filter(|_| current.running.protect) {
+        format!("undoes the changes since revision {}", copy.revision)
     } else {
         let goal = Goal::Converge(ApplyOptions::default());
         let (plan, observation) = plan_draft(cluster, &goal, loaded, true).await;
-        let risks = protection::review(state, loaded, &plan, &observation).risks;
-        (risks.into_iter().find(|risk| risk.asks)?.text, "")
+        let mut view = PlanView::of(&plan);
+        view.risks = protection::review(state, loaded, &plan, &observation).risks;
+        plan::review::unconfirmed(&current, &loaded.spec, view).into_iter().next()?
     };
-    let file = loaded.spec.source.display();
+    // Only this agent knows that the file is based on the current revision.
+    let (file, revision) = (loaded.spec.source.display(), state.spec_revision());
     Some(format!(
-        "the edit of {file} is not applied because of `protect`: it {effect}. To confirm it, run \
-         `etcd-manager apply {file}{option}`"
+        "the edit of {file} is not applied, because it {effect}. To confirm it, run \
+         `etcd-manager apply {file} --expect {revision} --revert --yes`"
     ))
 }
 
@@ -356,22 +339,6 @@ fn leaving(current: &ClusterSpec, next: &ClusterSpec) -> Option<String> {
     current.nodes.iter().find(leaves).map(|node| node.name.clone())
 }
 
-/// The warning for an edit that removes a member, until [`REMOVAL_PAUSE`] has passed.
-fn removal(
-    cluster: &AgentContext,
-    loaded: &Loaded,
-    last_seen: &mut SpecFileState,
-) -> Option<String> {
-    let current = cluster.spec().ok().flatten()?;
-    let leaving = leaving(&current, &loaded.spec)?;
-    (!last_seen.has_rested(&loaded.digest)).then(|| {
-        format!(
-            "removes {leaving} from the cluster; it is applied once the file is unchanged for {} s",
-            REMOVAL_PAUSE.as_secs()
-        )
-    })
-}
-
 /// Submits an edit of `revision`, and waits until it is committed or rejected.
 async fn offer(
     router: &RequestRouter,
@@ -386,7 +353,7 @@ async fn offer(
         source: loaded.spec.source.to_string_lossy().into_owned(),
         timeout_ms: base::millis(TIMEOUT),
         // Another spec may have been applied since the file was read.
-        expect: (cluster.group.is_some() || protection::is_on(cluster)).then_some(revision),
+        expect: Some(revision),
         ..ApplyRequest::default()
     };
     let again = match router.route(Call::Apply(request), Origin::Operator).await {

@@ -6,7 +6,7 @@ use host::problem::ProblemCode;
 use ops::{
     ca_archive,
     certificates::{self, Contact},
-    connect::{self, CurrentSpec, old_agent, options::AgentOptions},
+    connect::{self, CurrentSpec, applied_files, old_agent, options::AgentOptions},
     environment::Environment,
     invocation::Invocation,
     outcome::{Failure, NO_QUORUM, OK, Outcome, REFUSED},
@@ -95,13 +95,13 @@ pub(crate) async fn apply_loaded(
     {
         return Err(refusal);
     }
-    let given = if confirm::asks(ui) { loaded.text.as_str() } else { "" };
-    let applied = connect::applied_spec(&mut agent, given).await?;
+    let applied = connect::applied_spec(&mut agent, "").await?;
     let (compared, contact) = match &applied {
         // A plain apply must not end the way back to an earlier build.
         Some(it) => (confirm::before_apply(&mut agent, it, &loaded, ui).await?, Contact::Reading),
         None => (None, Contact::Changing),
     };
+    applied_files::remember(&loaded, applied.as_ref());
     let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
     let request = ApplyRequest {
         source: source(&loaded),
@@ -131,10 +131,10 @@ pub(crate) async fn apply_loaded(
     old_agent::check(&mut agent, &loaded.spec, outcome).await
 }
 
-/// Marks a request whose sender has obtained the confirmations that `protect` needs.
+/// Marks a request as confirmed. Without that, an agent of 1.3 does not let it turn off `protect`.
 pub(crate) fn reviewed(request: ApplyRequest) -> tonic::Request<ApplyRequest> {
     let mut request = tonic::Request::new(request);
-    request.metadata_mut().insert(agent::REVIEWED, MetadataValue::from_static("1"));
+    request.metadata_mut().insert("em-reviewed", MetadataValue::from_static("1"));
     request
 }
 
@@ -174,7 +174,9 @@ pub(crate) async fn preview(
         && let Some(mut agent) = connect::find_agent(&loaded.spec, setup.agent_options).await
         && let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await
     {
-        verdict = confirm::check_outdated(&mut agent, &applied, loaded, ui).await;
+        let plan = planned.as_ref().ok().and_then(|(_, plan)| plan.as_ref());
+        let view = plan.map_or_default(RenderedPlan::view);
+        verdict = confirm::check_outdated(&applied, loaded, &view, ui);
         if exit_code && applied.has_leader == Some(false) {
             let text = "the agents have no quorum, so this plan may be outdated\n\
                 For the next step, run `etcd-manager status`";
@@ -209,9 +211,6 @@ pub(crate) async fn preview(
         return Ok(refused.outcome());
     }
     let view = plan.as_ref().map_or_default(RenderedPlan::view);
-    if setup.output == Output::Text && view.protected && view.risks.iter().any(|it| it.asks) {
-        ui.line("The cluster has `protect = true`, so a script needs `--yes`.");
-    }
     let has_changes = view.changed || prepared.has_work();
     if let Some(revision) = view.revision.filter(|it| *it > 0)
         && setup.output == Output::Text

@@ -5,7 +5,7 @@ use std::{io::ErrorKind, path::Path, time::Duration};
 use clap::Args;
 use ops::{
     ca_archive::send::added_recipient,
-    connect::{self, CurrentSpec, options::AgentOptions},
+    connect::{self, CurrentSpec, applied_files, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
     planning,
@@ -19,7 +19,7 @@ use wire::agentpb::SpecResponse;
 use crate::{
     apply_spec::{self, ApplySettings},
     options::RequestArgs,
-    ui::Ui,
+    ui::{Ui, confirm},
 };
 
 /// The options shared by the commands that edit the spec.
@@ -104,6 +104,7 @@ impl Base {
             now: how.now,
         };
         let text = after.text.clone();
+        confirm::allow_edit(&after, ui);
         let ended = apply_spec::apply_loaded(after, how, environment, ui).await;
         let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
         let Some(own) = self.own.as_ref().filter(|own| own.text != text) else {
@@ -135,31 +136,31 @@ pub(crate) async fn base(how: &EditArgs, ui: &mut Ui) -> Result<Base, Failure> {
             format!("no spec has been applied yet; pass `--file {source}` to edit that file");
         return Err(Failure::new(USAGE, text));
     }
-    let (before, revision) = newest(file, loaded.clone(), agent_options, ui).await?;
+    let (before, revision) = newest(loaded.clone(), how, ui).await?;
     Ok(Base { own: Some(loaded), before, revision })
 }
 
 /// Returns the spec to edit and the applied revision. If the file is a copy of an earlier revision,
 /// the applied spec is used instead, so that edits from other hosts are not undone.
 async fn newest(
-    file: &Path,
     own: Loaded,
-    agent_options: &AgentOptions,
+    how: &EditArgs,
     ui: &mut Ui,
 ) -> Result<(Loaded, Option<u64>), Failure> {
+    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
     let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else {
         return Ok((own, None));
     };
     let Some(newest) = connect::applied_spec(&mut agent, &own.text).await? else {
         return Ok((own, None));
     };
-    let SpecResponse { text, revision, copy_of, outdated, .. } = newest;
-    if text == own.text {
+    let SpecResponse { ref text, revision, copy_of, ref outdated, .. } = newest;
+    if *text == own.text {
         return Ok((own, Some(revision)));
     }
     let shown = file.display();
     if copy_of > 0 {
-        let applied = spec::parse(&own.spec.source, &text)?;
+        let applied = spec::parse(&own.spec.source, text)?;
         if let Some(key) = added_recipient(&own.spec, &applied.spec) {
             let text = format!(
                 "the applied revision {revision} lets the key {key} decrypt the CA, but {shown} does not. If that is your offline key, run `etcd-manager spec --write {shown}` and try again\nnothing was written"
@@ -171,8 +172,11 @@ async fn newest(
         ));
         return Ok((applied, Some(revision)));
     }
-    if outdated.is_empty() {
-        let others = diff(file, &text, &own.text);
+    if outdated.is_empty() || applied_files::was_applied_last(&own, &newest) {
+        if !how.dry_run {
+            confirm::check_unapplied(&newest, &own, ui)?;
+        }
+        let others = diff(file, text, &own.text);
         ui.error(&format!(
             "{shown} has unapplied edits, which will be applied together with this one:\n{others}"
         ));

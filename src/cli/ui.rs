@@ -49,7 +49,9 @@ pub(crate) struct Ui {
     options: UiOptions,
     /// The digest of a spec that the operator has confirmed, and the revision that it replaces.
     confirmed_spec: Option<(String, u64)>,
-    /// The digest of a spec that this command has derived from the applied one.
+    /// The digest of a spec that may resemble an earlier revision on purpose.
+    reverting_spec: Option<String>,
+    /// The digest of a spec whose changes the command line names, as in `member remove n3`.
     edited_spec: Option<String>,
     /// Redacts the progress of the next request.
     secrets: spec::redaction::ChangeFilter,
@@ -84,6 +86,7 @@ impl Ui {
             err: io::stderr(),
             options,
             confirmed_spec: None,
+            reverting_spec: None,
             edited_spec: None,
             secrets: spec::redaction::ChangeFilter::default(),
             cluster: String::new(),

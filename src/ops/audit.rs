@@ -1,7 +1,7 @@
 //! Records the operations that a command performs itself: in an agent's audit log if one accepts the
 //! report, and otherwise on this machine. A failure to record never stops the operation.
 
-use std::{io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
 use agent::audit::{DIRECTORY, Record, files::Log};
 use nix::unistd::{Uid, User};
@@ -91,9 +91,7 @@ impl<'a> Audited<'a> {
 
     fn write_locally(&self, parent: &Path) -> io::Result<()> {
         let uid = Uid::effective();
-        // If sudo keeps HOME, root's files would lock the user out of that directory.
-        let existing = parent.ancestors().find_map(|directory| directory.metadata().ok());
-        if uid.is_root() && existing.is_some_and(|directory| directory.uid() != 0) {
+        if connect::applied_files::is_foreign(parent) {
             return Err(io::Error::other("the directory belongs to another user"));
         }
         self.environment.disk.create_dir_all(parent)?;

@@ -3,6 +3,7 @@
 //! docs/commands/contexts.md.
 
 mod address;
+pub mod applied_files;
 mod ask;
 mod by_spec;
 mod choose;
@@ -234,7 +235,7 @@ pub async fn find_or_start_service(
     }
 }
 
-/// Keeps the data and backups of a cluster on this machine out of the spec's repository.
+/// Keeps the data, backups and secrets of a cluster on this machine out of the spec's repository.
 fn ignore_data(spec: &ClusterSpec) {
     let mut dirs = vec![spec.dir.as_path(), spec.agent.state_dir.as_path()];
     for node in &spec.nodes {
@@ -242,6 +243,7 @@ fn ignore_data(spec: &ClusterSpec) {
         dirs.extend(node.wal_dir.as_deref());
     }
     dirs.extend(spec.backup.iter().flat_map(|it| &it.to).map(PathBuf::as_path));
+    dirs.extend(agent::rebuild_check::secrets(spec));
     pki::gitignore::add_beside(&spec.source, &dirs);
 }
 

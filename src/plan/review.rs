@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use spec::{
-    Loaded,
+    BackupSpec, ClusterSpec, Loaded,
     redaction::REDACTED,
     settings::{self, SettingChange},
 };
@@ -43,21 +43,21 @@ struct MarkedChange {
 }
 
 impl Review {
-    /// `facts` has the observation and the control log's entry version, if they are known.
+    /// Without an `observation`, irreversible upgrades are not listed.
     #[must_use]
     pub fn new(
         revision: u64,
         applied: Option<&Loaded>,
         next: &Loaded,
         plan: &PlanView,
-        facts: Option<(&Observation, u32)>,
+        observation: Option<&Observation>,
     ) -> Self {
         let current = applied.map(|it| &it.spec);
         let mut risks = Vec::new();
         if let Some(current) = current {
             risks = risks::destructive(current, &next.spec, plan);
-            if let Some((observation, log_version)) = facts {
-                risks.extend(risks::irreversible(&next.spec, observation, log_version));
+            if let Some(observation) = observation {
+                risks.extend(risks::irreversible(&next.spec, observation));
             }
         }
         let mut known = BTreeSet::new();
@@ -147,6 +147,20 @@ impl MarkedChange {
     }
 }
 
+/// The phrases of the risks for which a script needs consent when `next` replaces `current`.
+#[must_use]
+pub fn unconfirmed(current: &ClusterSpec, next: &ClusterSpec, plan: PlanView) -> Vec<String> {
+    let mut known = BTreeSet::new();
+    let texts = risks::unconfirmed(current, next, plan).into_iter().map(|risk| risk.text);
+    texts.filter(|text| known.insert(text.clone())).collect()
+}
+
+/// Whether `new` can delete a backup or a delta that `old` keeps.
+#[must_use]
+pub fn lowers_retention(old: &BackupSpec, new: &BackupSpec) -> bool {
+    !risks::lowered_retention(old, new).is_empty()
+}
+
 /// The earlier revision to which `text` returns a setting, and which it resembles at least as much
 /// as the `current` one. Settings that were rolled back do not count. `earlier` is ordered oldest
 /// first.
@@ -188,7 +202,8 @@ mod tests {
     }
 
     fn asked(applied: &str, next: &str, plan: &str) -> usize {
-        review(applied, next, plan).risks.iter().filter(|risk| risk.asks).count()
+        let parse = |more: &str| spec::parse("/c.toml".as_ref(), &format!("{ONE}{more}")).unwrap();
+        unconfirmed(&parse(applied).spec, &parse(next).spec, PlanView::parse(plan)).len()
     }
 
     #[test]
@@ -211,11 +226,24 @@ mod tests {
     fn a_replacement_is_found_in_the_spec_or_in_the_plan() {
         assert_eq!(asked("", "incarnation = 2\n", "{}"), 1);
         let plan = r#"{"steps": [{"action": {"kind": "remove-member", "node": "n1"}}]}"#;
-        assert_eq!(asked("", "", plan), 1);
+        assert_eq!(review("", "", plan).risks.len(), 1);
+        assert_eq!(asked("", "", plan), 0, "a repair needs no second consent");
     }
 
     #[test]
-    fn protection_covers_losses_for_which_the_plan_has_no_step() {
+    fn an_unchanged_spec_asks_only_about_effects_that_no_revision_shows() {
+        let step = |change: &str| {
+            format!(r#"{{"steps": [{{"action": {{"kind": "auth", "change": "{change}"}}}}]}}"#)
+        };
+        let changes = ["enable", "delete-user", "set-password", "revoke", "disable"];
+        assert_eq!(changes.map(|it| asked("", "", &step(it))), [0, 0, 1, 1, 1]);
+        // An agent of 1.3 does not ask about deleted backups.
+        let count = r#"{"risks": [{"mark": "irreversible", "text": "deletes", "asks": false}]}"#;
+        assert_eq!(asked("", "", count), 1);
+    }
+
+    #[test]
+    fn losses_for_which_the_plan_has_no_step_ask_too() {
         for (applied, next) in [
             ("[backup]\nto = ['/a', '/b']", "[backup]\nto = '/a'"),
             ("[backup]\nto = '/a'", "[backup]\nto = '/a'\nmax-age = '2d'"),
@@ -226,28 +254,23 @@ mod tests {
             (TLS, "[tls]\nmode = 'managed'\nclient-cert-auth = false"),
             ("", "[defaults.flags]\nunsafe-no-fsync = true"),
         ] {
-            assert_eq!(asked(applied, next, "{}"), 0, "{applied}");
-            assert_eq!(asked(&format!("{PROTECT}{applied}"), &format!("{PROTECT}{next}"), "{}"), 1);
+            assert_eq!(asked(applied, next, "{}"), 1, "{applied}");
         }
     }
 
     #[test]
     fn one_way_changes_are_marked_until_they_are_made() {
-        let asks = |from: &str, to: &str, more: &str, log_version: u32| {
+        let is_marked = |from: &str, to: &str| {
             let mut fixture = PlanFixture::healthy(3);
             for name in fixture.names() {
                 fixture.status(&name).version = from.to_owned();
                 fixture.observed_mut(&name).program = Fact::Known(to.to_owned());
             }
-            let next = spec(3, &format!("[defaults]\nbinary = '/opt/etcd'\n{more}"));
-            let found = risks::irreversible(&next, &fixture.observation, log_version);
-            found.iter().map(|risk| risk.asks).max()
+            let next = spec(3, "[defaults]\nbinary = '/opt/etcd'\n");
+            !risks::irreversible(&next, &fixture.observation).is_empty()
         };
-        assert_eq!(asks("3.7.5", "3.8.0", "", 17), Some(true));
-        assert_eq!(asks("3.4.23", "3.5.21", "", 17), Some(false));
-        assert_eq!(asks("3.6.5", "3.7.5", PROTECT, 17), Some(false));
-        assert_eq!(asks("3.6.5", "3.7.5", PROTECT, 18), None);
-        assert_eq!(asks("3.8.0", "3.8.1", "", 17), None);
+        assert!(is_marked("3.7.5", "3.8.0") && is_marked("3.4.23", "3.5.21"));
+        assert!(!is_marked("3.6.5", "3.7.5") && !is_marked("3.8.0", "3.8.1"));
     }
 
     #[test]

@@ -14,11 +14,8 @@ use crate::{
     view::{Mark, PlanView, Risk},
 };
 
-/// Earlier releases, the latest first, with the newest control entry version that each reads.
-const RELEASES: [(&str, u32); 2] = [("1.1", 18), ("1.0", 17)];
-
 fn loss(setting: impl Into<String>, text: impl Into<String>) -> Risk {
-    Risk { mark: Mark::Destructive, text: text.into(), asks: true, setting: setting.into() }
+    Risk::destructive(setting, text)
 }
 
 /// The losses from replacing `current` with `next`. One loss may be listed twice.
@@ -52,24 +49,26 @@ pub(crate) fn destructive(current: &ClusterSpec, next: &ClusterSpec, plan: &Plan
     if current.running.protect && !next.running.protect {
         found.push(loss("apply.protect", "turns off `protect`"));
     }
-    // Released builds did not ask about these, and a script may have a terminal.
     let accounts = account_changes(&current.accounts, &next.accounts);
-    let backups = current.backup.iter().zip(&next.backup).flat_map(|it| lost_backups(it.0, it.1));
-    let more = accounts
-        .into_iter()
-        .filter_map(lost_access)
-        .chain(backups)
-        .chain(lost_safeguards(current, next));
-    found.extend(more.map(|risk| Risk { asks: current.running.protect, ..risk }));
+    found.extend(accounts.into_iter().filter_map(lost_access));
+    found.extend(current.backup.iter().zip(&next.backup).flat_map(|it| lost_backups(it.0, it.1)));
+    found.extend(lost_safeguards(current, next));
+    found
+}
+
+/// The risks that nobody has accepted yet. A plan can also have steps that only complete or repair
+/// `current`, such as the replacement of a member that has lost its data. Those were accepted with it.
+pub(crate) fn unconfirmed(current: &ClusterSpec, next: &ClusterSpec, plan: PlanView) -> Vec<Risk> {
+    let mut found = destructive(current, next, &PlanView::default());
+    // These follow from a password file or from a change by hand, which no revision shows.
+    let drift = plan.account_changes().filter(|(it, _)| !["enable", "delete-user"].contains(it));
+    found.extend(drift.filter_map(lost_access));
+    found.extend(plan.risks.into_iter().filter(|risk| risk.mark == Mark::Irreversible));
     found
 }
 
 /// The changes that applying the previous spec does not undo.
-pub(crate) fn irreversible(
-    next: &ClusterSpec,
-    observation: &Observation,
-    log_version: u32,
-) -> Vec<Risk> {
+pub(crate) fn irreversible(next: &ClusterSpec, observation: &Observation) -> Vec<Risk> {
     let [.., newest] = Release::KNOWN;
     let upgrade = |node: &NodeSpec| {
         let observed = observation.node(&node.name)?;
@@ -83,18 +82,11 @@ pub(crate) fn irreversible(
             let from = from.filter(|from| downgrade::unsupported(to, *from).is_some())?;
             format!("upgrades to etcd {to}, which has no downgrade to {from}")
         };
-        Some(Risk { mark: Mark::Irreversible, asks: to > newest, ..loss("defaults.binary", text) })
+        let mut risk = loss("defaults.binary", text);
+        risk.mark = Mark::Irreversible;
+        Some(risk)
     };
-    let mut found: Vec<Risk> = next.nodes.iter().filter_map(upgrade).collect();
-    let ended =
-        RELEASES.iter().find(|(_, reads)| (log_version..next.entry_version).contains(reads));
-    found.extend(ended.map(|(release, _)| {
-        Risk::irreversible(format!(
-            "ends the way back to etcd-manager {release}, which cannot read a new key of this spec \
-             (docs/guarantees/earlier-builds.md)"
-        ))
-    }));
-    found
+    next.nodes.iter().filter_map(upgrade).collect()
 }
 
 fn lost_safeguards(current: &ClusterSpec, next: &ClusterSpec) -> Vec<Risk> {
@@ -172,6 +164,12 @@ fn lost_backups(old: &BackupSpec, new: &BackupSpec) -> Vec<Risk> {
             "lets hosts delete older backups if their disks are short of space",
         ));
     }
+    found.extend(lowered_retention(old, new));
+    found
+}
+
+pub(crate) fn lowered_retention(old: &BackupSpec, new: &BackupSpec) -> Vec<Risk> {
+    let mut found = Vec::new();
     let local_limit = old.for_dirs().keep.max_bytes.unwrap_or(u64::MAX);
     let lowers_local = new.max_local_bytes.is_some_and(|it| it < local_limit);
     let (old, new) = (&old.keep, &new.keep);

@@ -16,7 +16,6 @@ pub struct PlanView {
     /// `None` in the plan of an older agent, which also lacks the following fields.
     pub revision: Option<u64>,
     pub changed: bool,
-    pub protected: bool,
     pub rolled_back_to: Option<u64>,
     pub risks: Vec<Risk>,
     pub missing_binaries: Vec<MissingBinary>,
@@ -38,18 +37,21 @@ pub struct Risk {
     pub mark: Mark,
     /// A phrase that starts with a verb.
     pub text: String,
-    /// Whether it needs the operator's confirmation.
-    pub asks: bool,
+    /// Always true. It remains a field of the plan's JSON.
+    asks: bool,
     /// The key or table that causes it; empty if there is no single one.
     #[serde(skip)]
     pub(crate) setting: String,
 }
 
 impl Risk {
-    /// A consequence that `apply` announces without a question.
+    pub(crate) fn destructive(setting: impl Into<String>, text: impl Into<String>) -> Self {
+        Self { mark: Mark::Destructive, text: text.into(), asks: true, setting: setting.into() }
+    }
+
     #[must_use]
     pub const fn irreversible(text: String) -> Self {
-        Self { mark: Mark::Irreversible, text, asks: false, setting: String::new() }
+        Self { mark: Mark::Irreversible, text, asks: true, setting: String::new() }
     }
 
     pub(crate) fn concerns(&self, key: &str) -> bool {

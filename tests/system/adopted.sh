@@ -44,7 +44,7 @@ plain() {
     expect 0 backup setup /mnt/nas/etcd --ssh root; mentions 'can be rebuilt'
     replace_workstation
     expect 0 backup verify "${from[@]}"
-    expect 0 init prod 10.0.0.2 "${from[@]}"
+    expect 0 init prod 10.0.0.2 "${from[@]}" --yes
     # The member has no certificate that would give it away.
     firewall 1 'tcp dport 2378 drop'
     expect 5 "${restore[@]}"; mentions 10.0.0.1:2380; untouched 2
@@ -96,7 +96,7 @@ secured() {
 
     wipe 1 2; start 1 2; replace_workstation; cp -r "$work/own" "$home"
     expect 0 backup verify "${from[@]}"; mentions /etc/etcd/node.key
-    expect 0 init prod 10.0.0.1 10.0.0.2 "${from[@]}"; mentions /etc/etcd/node.key
+    expect 0 init prod 10.0.0.1 10.0.0.2 "${from[@]}" --yes; mentions /etc/etcd/node.key
     expect 5 "${restore[@]}" "${own[@]}"; mentions /etc/etcd/ca.pem; untouched 1 2
     # A wrong certificate can be corrected.
     expect 5 "${restore[@]}" --copy own/ca.pem --copy own/1.pem=/etc/etcd/node.pem --copy own/1.key=/etc/etcd/node.key

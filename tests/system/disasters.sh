@@ -234,14 +234,14 @@ smoke() {
     old_secrets_fail 1 --from /mnt/nas/etcd
     wipe 1; start 1
     expect 5 apply --ssh root --offline-key "$new_key"; mentions EMPTY; untouched 1
-    expect 0 init prod 10.0.0.1 --from /mnt/nas/etcd --offline-key "$new_key"
+    expect 0 init prod 10.0.0.1 --from /mnt/nas/etcd --offline-key "$new_key" --yes
     expect 0 restore --ssh root --offline-key "$new_key" --confirm-old-hosts-gone
     serves 1
     expect 0 ctl get /app/greeting; mentions "$greeting"
     [ ! -e "$home/pki/ca/ca-key.pem" ] && [ ! -e "$home/pki/people/admin" ] || failed "the rebuild did not use ann's name and memory"
     # An empty directory gets the CA's key.
     cp "$home/$new_key" "$safe/offline.key"; replace_workstation
-    expect 0 init prod "${from_nas[@]}"
+    expect 0 init prod "${from_nas[@]}" --yes
     hosts_lack_secrets 1
 }
 
@@ -356,7 +356,7 @@ stock() {
     wipe 1 2 3; start 4 5 6
     on 9 sh -c 'mkdir old && mv cluster.toml binaries.sum pki etcd old'
     expect 0 backup verify "${from_nas[@]}"
-    expect 0 init prod 10.0.0.4 10.0.0.5 10.0.0.6 "${from_nas[@]}"; mentions 'no digest of /opt/etcd/etcd'
+    expect 0 init prod 10.0.0.4 10.0.0.5 10.0.0.6 "${from_nas[@]}" --yes; mentions 'no digest of /opt/etcd/etcd'
     local restore=(restore --ssh root --key-file offline.key --confirm-lost)
     # The stored binary needs a digest from elsewhere, and must match it.
     local stored=("$work"/nas/etcd/*/binaries/*) digest
@@ -410,7 +410,7 @@ joined() {
     for host in 2 3; do
         write $((host - 1)) "for-$host"; back_up
         wipe $((host - 1)); start $host; replace_workstation
-        expect 0 init prod 10.0.0.$host --from s3://acme/etcd --credentials-file store.env --key-file offline.key
+        expect 0 init prod 10.0.0.$host --from s3://acme/etcd --credentials-file store.env --key-file offline.key --yes
         cp "$safe/reader.env" "$home/pki/host-files/etc/etcd-manager/prod-store.env"
         expect 5 restore --key-file offline.key --dry-run; mentions prod-store.env
         cp "$safe/store.env" "$home/pki/host-files/etc/etcd-manager/prod-store.env"
@@ -463,7 +463,7 @@ refusals() {
     bad_inputs
 
     local before restore=(restore --ssh root --key-file offline.key); before=$(pids 1)
-    expect 0 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 0 init prod 10.0.0.2 "${from_nas[@]}" --yes
     expect 5 "${restore[@]}" --confirm-lost; mentions 10.0.0.1
     [ "$(pids 1)" = "$before" ] || failed "the old cluster was disturbed"
     # A node that answers is enough.
@@ -472,11 +472,11 @@ refusals() {
     # An old host that is only stopped is not overwritten.
     firewall 1; on 1 systemctl stop etcd etcd-manager
     replace_workstation
-    expect 0 init prod 10.0.0.1 "${from_nas[@]}"
+    expect 0 init prod 10.0.0.1 "${from_nas[@]}" --yes
     expect 5 "${restore[@]}" --confirm-lost; mentions empty
 
     wipe 1; replace_workstation
-    expect 0 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 0 init prod 10.0.0.2 "${from_nas[@]}" --yes
     expect 5 "${restore[@]}" --yes; mentions --confirm-old-hosts-gone
     expect 5 apply --ssh root; mentions restore
     expect 0 "${restore[@]}" --dry-run
@@ -490,7 +490,7 @@ refusals() {
     expect 0 "${restore[@]}" --confirm-lost
     expect 2 "${restore[@]}" --confirm-lost
     back_up
-    expect 5 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 5 init prod 10.0.0.2 "${from_nas[@]}" --yes
     expect 0 apply
     serves 2
 
@@ -518,16 +518,16 @@ variations() {
     open=$(basename "$(compgen -G "$work/nas/etcd/*/*.db.zst.age" | head -n 1)" .db.zst.age)
     cp -r "$work/nas/etcd" "$work/nas/open"
     printf '[auth]\nenabled = true\n' >>"$home/cluster.toml"
-    expect 0 apply
+    expect 0 apply --yes
     add_applications
     expect 0 backup create
     cp -r "$home/pki" "$work/kept"
     expect 0 pki revoke reports
 
     replace_workstation
-    expect 5 init prod 10.0.0.3 "${from_nas[@]}"; mentions pki/ca
+    expect 5 init prod 10.0.0.3 "${from_nas[@]}" --yes; mentions pki/ca
     mkdir "$home/pki"; cp -r "$work"/kept/{ca,host-files} "$home/pki"
-    expect 0 init prod 10.0.0.3 "${from_nas[@]}"
+    expect 0 init prod 10.0.0.3 "${from_nas[@]}" --yes
     firewall 1 'ip saddr 10.0.0.9 drop'
     expect 5 "${restore[@]}" --from /mnt/nas/open --id "$open"; mentions --allow-weaker-auth
 
@@ -540,7 +540,7 @@ variations() {
 
     on 9 sh -c 'mkdir old && mv cluster.toml pki old'
     mkdir "$home/pki"; cp -r "$work"/kept/{ca,host-files} "$home/pki"
-    expect 0 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 0 init prod 10.0.0.2 "${from_nas[@]}" --yes
     expect 4 "${restore[@]}"; mentions join
     cp "$bin"/etcd-{manager,node} "$work/2/root/usr/local/bin"; cp "$home/pki/tokens/10.0.0.2.token" "$work/2/root/root/token"
     on 2 etcd-manager join --token-file token || failed "the host cannot join"
@@ -650,7 +650,7 @@ on_call() {
     expect 0 restore --prefix /app/ --revision "$revision" --offline-key "$new_key" --dry-run
 
     wipe 1 2 4; start 5 6 7
-    expect 0 init prod 10.0.0.5 10.0.0.6 10.0.0.7 "${from[@]}" --offline-key "$new_key"
+    expect 0 init prod 10.0.0.5 10.0.0.6 10.0.0.7 "${from[@]}" --offline-key "$new_key" --yes
     expect 0 restore --ssh root --offline-key "$new_key" --confirm-old-hosts-gone
     check 5 6 7
     back_up

@@ -66,7 +66,7 @@ expect 0 start
 seen "the service describes the adopted process" reports etcd "runs (pid $before)"
 
 sed -i '/^binary/d' "$work/root$spec"
-run etcd-manager apply $spec
+run etcd-manager apply $spec --yes
 before=$(nodes); [ -n "$before" ] || failed "the switch"
 run sh -ec "$(grep -o 'rpm -e [^`]*' "$here/../../docs/start/distribution-package.md")"
 { same && has_key && [ ! -e "$work/root/usr/bin/etcd" ]; } || failed "the removal"

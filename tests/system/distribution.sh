@@ -24,7 +24,7 @@ scenario_adopt() {
     doctor; mentions etcd-server
 
     sed -i '/^binary/d; /^logger/d' "$work/root$spec"
-    manager apply $spec
+    manager apply $spec --yes
     before=$(nodes); [ -n "$before" ] || failed "the switch"
     run sh -ec "$(sed -n '/```sh/,/```/{/```/!p}' "$here/../../docs/start/distribution-package.md")"
     if [ ! -e "$root/etc/inittab" ]; then

@@ -72,7 +72,6 @@ impl Agent for Service {
     type ReadV2KeysStream = backups::v2_keys::V2KeysStream;
 
     async fn apply(&self, request: Request<ApplyRequest>) -> ProgressResult {
-        crate::requests::protection::check_client(&self.router.cluster, &request)?;
         let (origin, ApplyRequest { source, text, .. }) = (Origin::of(&request), request.get_ref());
         let draft = load_draft(&self.router.cluster, source, text);
         let mut notes = String::new();

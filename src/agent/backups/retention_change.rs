@@ -3,21 +3,22 @@
 use std::{collections::BTreeSet, path::Path};
 
 use backup::{FileId, Inventory, ListedLocation, expiring, rules_for};
-use plan::view::Risk;
+use plan::{review::lowers_retention, view::Risk};
 use spec::{BackupSpec, ClusterSpec};
 use wire::agentpb::StoreListing;
 
 use super::catalog::{self, Gathered};
 use crate::cluster::AgentContext;
 
-/// One risk for each destination that loses files or cannot be listed; `None` if the retention stays.
+/// One risk for each destination that loses files or cannot be listed; `None` unless the retention
+/// is lowered.
 pub(crate) async fn retention_risks(
     cluster: &AgentContext,
     next: &ClusterSpec,
 ) -> Option<Vec<Risk>> {
     let current = cluster.spec().ok()??;
     let (old, new) = (current.backup.as_ref()?, next.backup.as_ref()?);
-    if old.has_retention_of(new) {
+    if !lowers_retention(old, new) {
         return None;
     }
     let Gathered { catalog, mut problems } =

@@ -7,10 +7,7 @@ use control::ControlState;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 
-use crate::{
-    cluster::AgentContext,
-    spec_watch::{REMOVAL_PAUSE, load_unwritten},
-};
+use crate::{cluster::AgentContext, spec_watch::load_unwritten};
 
 const VERSION: u32 = 1;
 /// A file that stays open for writing this long causes a warning in `status`.
@@ -28,9 +25,6 @@ pub(crate) struct SpecFileState {
     /// Since when the file has been open for writing.
     #[serde(skip)]
     open_since: Option<Instant>,
-    /// The digest of the pending edit that removes members, and when it was first seen.
-    #[serde(skip)]
-    removal: Option<(String, Instant)>,
     /// The digest of the last edit whose plan was logged.
     #[serde(skip)]
     shown: Option<String>,
@@ -59,7 +53,6 @@ impl SpecFileState {
             digest,
             base: None,
             open_since: None,
-            removal: None,
             shown: None,
         };
         let Some(mut observed) = kept(cluster).filter(|kept| kept.file == file) else {
@@ -103,22 +96,6 @@ impl SpecFileState {
         Some(warning)
     }
 
-    /// Whether an edit that removes members has been unchanged for long enough.
-    pub(crate) fn has_rested(&mut self, digest: &str) -> bool {
-        match &self.removal {
-            Some((known, since)) if known == digest => since.elapsed() >= REMOVAL_PAUSE,
-            _ => {
-                self.removal = Some((digest.to_owned(), Instant::now()));
-                false
-            }
-        }
-    }
-
-    /// Restarts the wait before a removal, because the file has changed or cannot be read.
-    pub(crate) fn forget_removal(&mut self) {
-        self.removal = None;
-    }
-
     /// Returns true once for each edit, so that its plan is logged once.
     pub(crate) fn is_unshown(&mut self, digest: &str) -> bool {
         self.shown.replace(digest.to_owned()).as_deref() != Some(digest)
@@ -144,9 +121,6 @@ impl SpecFileState {
     pub(crate) fn note_content(&mut self, cluster: &AgentContext, digest: &str) -> bool {
         // The previous content may have been applied in the meantime.
         self.note_applied(cluster);
-        if self.removal.as_ref().is_some_and(|(known, _)| known != digest) {
-            self.forget_removal();
-        }
         if self.digest.as_deref() == Some(digest) {
             return false;
         }

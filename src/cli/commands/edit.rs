@@ -12,9 +12,9 @@ use std::{
 use clap::Args;
 use ops::{
     ca_archive::send::added_recipient,
-    connect::{self, old_agent},
+    connect::{self, applied_files, old_agent},
     environment::Environment,
-    outcome::{Failure, OK, Outcome, REFUSED},
+    outcome::{Failure, OK, Outcome},
     reporter::{Output, Reporter},
 };
 use similar::TextDiff;
@@ -103,9 +103,8 @@ impl Session<'_> {
         if self.arguments.dry_run {
             return Ok(Outcome::Done);
         }
-        if !ui.assumes_yes() && !ui.confirm("Apply this change?")? {
-            let hint = if ui.can_ask() { "" } else { ". Without a terminal, pass `--yes`" };
-            return Err(Failure::new(REFUSED, format!("not confirmed; nothing was changed{hint}")));
+        if !ui.assumes_yes() {
+            confirm::require("Apply this change?", ui)?;
         }
         let file = self.draft.path().display();
         ui.error(&format!("if this command is interrupted, the edit is kept in {file}"));
@@ -239,6 +238,9 @@ impl Session<'_> {
             } else {
                 Err("it has changes of its own".to_owned())
             };
+            if updated.is_ok() {
+                applied_files::remember_copy(file);
+            }
             let (file, revision) = (file.display(), newest.revision);
             ui.error(&match updated {
                 Ok(()) => format!("updated {file} to revision {revision}"),

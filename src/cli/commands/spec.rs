@@ -5,7 +5,7 @@ use std::{fs, io, path::Path};
 use clap::Args;
 use disk::RealDisk;
 use ops::{
-    connect,
+    connect::{self, applied_files},
     outcome::{Failure, Outcome, REFUSED, USAGE},
     reporter::Reporter,
 };
@@ -52,6 +52,7 @@ pub(crate) async fn run(arguments: &Spec, ui: &mut Ui) -> Result<Outcome, Failur
         write(&file, &applied, ui).map_err(|error| {
             Failure::failed(format!("cannot write {}: {error}", file.display()))
         })?;
+        applied_files::remember_copy(&file);
         // An agent that watches the file answers once it has read it.
         connect::applied_spec(&mut agent, &applied.text).await?;
         ui.line(&format!("{} is at revision {}", file.display(), applied.revision));

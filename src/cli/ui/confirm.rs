@@ -1,15 +1,16 @@
-//! Shows the plan of a dangerous change on a terminal, and asks before it is sent. Without a
-//! terminal it only warns, unless the applied spec has `protect`.
+//! Obtains consent for a dangerous change. A terminal is asked about every risk. A script needs `--yes`
+//! for those that its command line does not name, and `--revert` for an outdated spec.
 
 use agent::StatusReport;
 use host::{MemberState, RaftRole};
 use ops::{
-    connect::{self, old_agent, options::AgentOptions},
+    connect::{self, applied_files, old_agent, options::AgentOptions},
+    invocation::repeated_with,
     outcome::{Failure, REFUSED},
     planning,
     reporter::Reporter,
 };
-use plan::view::{Mark, PlanView};
+use plan::{review, view::PlanView};
 use spec::{Loaded, redaction::ChangeFilter};
 use tokio::time::{Duration, timeout};
 use tonic::transport::Channel;
@@ -19,8 +20,6 @@ use crate::ui::Ui;
 
 /// The longest delay that a mere warning may cause.
 const WARNING_MAX: Duration = Duration::from_secs(15);
-/// The longest wait for a plan that could avert a refusal.
-const PLAN_MAX: Duration = Duration::from_secs(45);
 
 /// Whether dangerous changes need an answer.
 pub(crate) fn asks(ui: &Ui) -> bool {
@@ -46,10 +45,17 @@ fn revives_key(applied: &SpecResponse, next: &spec::ClusterSpec) -> bool {
 
 /// Records that a spec may resemble an earlier revision on purpose.
 pub(crate) fn allow_revert(loaded: &Loaded, ui: &mut Ui) {
-    ui.edited_spec = Some(loaded.digest.clone());
+    ui.reverting_spec = Some(loaded.digest.clone());
 }
 
-/// Asks before a spec with risks replaces `applied`. After a question, and always with `protect`,
+/// Records that this command has derived a spec from the applied one, as its arguments say.
+pub(crate) fn allow_edit(edited: &Loaded, ui: &mut Ui) {
+    // A removal can lead back to the text of an earlier revision.
+    allow_revert(edited, ui);
+    ui.edited_spec = Some(edited.digest.clone());
+}
+
+/// Obtains consent before a spec replaces `applied`. After a question, and always with `protect`,
 /// returns the revision that the spec was compared with, for compare-and-set.
 pub(crate) async fn before_apply(
     agent: &mut AgentClient<Channel>,
@@ -64,28 +70,22 @@ pub(crate) async fn before_apply(
     {
         return Ok(Some(*revision));
     }
-    let is_protected = is_protected(applied);
-    if is_protected || !asks(ui) || revives_key(applied, &loaded.spec) {
-        check_outdated(agent, applied, loaded, ui).await?;
-    }
     let mut is_confirmed = false;
-    if needs_consent(applied, ui) {
-        let plan = match plan_of(agent, loaded).await {
-            Ok(plan) => plan,
-            Err(failure) => return Err(old_agent::explain(agent, &loaded.spec, failure).await),
-        };
-        is_confirmed = consent(plan, applied, loaded, ui)?;
-    }
-    if !is_confirmed
-        && may_be_irreversible(applied, &loaded.spec)
-        && let Ok(Ok(plan)) = timeout(WARNING_MAX, plan_of(agent, loaded)).await
-    {
-        let risks = PlanView::parse(&plan.json).risks;
-        for risk in risks.iter().filter(|risk| risk.mark == Mark::Irreversible) {
-            ui.warning(&format!("this {}", risk.text));
+    if needs_review(applied, loaded, ui)? {
+        match plan_of(agent, loaded).await {
+            Ok(plan) => is_confirmed = consent(plan, applied, loaded, ui)?,
+            Err(failure) => {
+                let failure = old_agent::explain(agent, &loaded.spec, failure).await;
+                if needs_consent(applied, ui) {
+                    return Err(failure);
+                }
+                // Unless the specs alone show a danger, the apply itself reports the cause.
+                let consented = consent(PlanResponse::default(), applied, loaded, ui);
+                is_confirmed = consented.inspect_err(|_| ui.error(&failure.text))?;
+            }
         }
     }
-    Ok((is_protected || is_confirmed).then_some(applied.revision))
+    Ok((is_protected(applied) || is_confirmed).then_some(applied.revision))
 }
 
 /// Refuses or asks as [`before_apply`] does, before a host or a file is changed.
@@ -95,33 +95,79 @@ pub(crate) async fn before_setup(
     loaded: &Loaded,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
-    if is_protected(applied) || revives_key(applied, &loaded.spec) {
-        check_outdated(agent, applied, loaded, ui).await?;
-    }
-    if !needs_consent(applied, ui) {
+    if !needs_review(applied, loaded, ui)? {
         return Ok(());
     }
     match plan_of(agent, loaded).await {
         Ok(plan) => consent(plan, applied, loaded, ui).map(drop),
         // The agents may be able to plan only after `--ssh`. The question waits for that plan, but
         // the specs alone can show that a script will be refused.
-        Err(_) if ui.can_ask() => Ok(()),
+        Err(_) if asks(ui) => Ok(()),
         Err(_) => consent(PlanResponse::default(), applied, loaded, ui).map(drop),
     }
 }
 
-/// Whether a dangerous change must be confirmed, or else refused.
+/// Asks the question of [`before_apply`] early, before an edit is written to the spec file.
+pub(crate) async fn before_edit(
+    edited: &Loaded,
+    agent_options: &AgentOptions,
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    allow_edit(edited, ui);
+    if !ui.assumes_yes()
+        && let Some(mut agent) = connect::find_agent(&edited.spec, agent_options).await
+        && let Some(applied) = connect::applied_spec(&mut agent, "").await?
+    {
+        before_setup(&mut agent, &applied, edited, ui).await?;
+    }
+    Ok(())
+}
+
+/// Refuses a script whose edit would take risky, unapplied edits of the file along.
+pub(crate) fn check_unapplied(
+    applied: &SpecResponse,
+    own: &Loaded,
+    ui: &Ui,
+) -> Result<(), Failure> {
+    let risks = unconfirmed(applied, own, PlanView::default());
+    if risks.is_empty() || ui.assumes_yes() || ui.can_ask() {
+        return Ok(());
+    }
+    Err(refusal(&listed(&own.spec.name, &risks)))
+}
+
+/// Refuses to approve the plan of a spec that `apply` would refuse as outdated.
+pub(crate) fn check_outdated(
+    applied: &SpecResponse,
+    loaded: &Loaded,
+    plan: &PlanView,
+    ui: &Ui,
+) -> Result<(), Failure> {
+    check_recipients(applied, loaded, ui)?;
+    let base = older_base(applied, loaded, plan.rolled_back_to, ui);
+    base.map_or(Ok(()), |base| Err(outdated(&format!("this {}", undoing(base, applied)), &[])))
+}
+
+/// Whether even an effect that the command line names must be confirmed, or else refused.
 pub(crate) fn needs_consent(applied: &SpecResponse, ui: &Ui) -> bool {
     !ui.assumes_yes() && (ui.can_ask() || is_protected(applied))
 }
 
-/// Whether a plan is worth its time if there is no question to ask.
-fn may_be_irreversible(applied: &SpecResponse, next: &spec::ClusterSpec) -> bool {
-    parsed(applied).is_some_and(|current| {
-        next.entry_version > current.entry_version
-            || current.backup.iter().zip(&next.backup).any(|(old, new)| !old.has_retention_of(new))
-            || next.nodes.iter().any(|new| current.nodes.iter().all(|it| it.binary != new.binary))
-    })
+/// Whether the plan can lead to a question or a refusal.
+fn needs_review(applied: &SpecResponse, loaded: &Loaded, ui: &Ui) -> Result<bool, Failure> {
+    check_recipients(applied, loaded, ui)?;
+    let is_named = ui.edited_spec.as_ref() == Some(&loaded.digest);
+    Ok(needs_consent(applied, ui)
+        || !(ui.assumes_yes() || is_named)
+        || older_base(applied, loaded, None, ui).is_some())
+}
+
+fn check_recipients(applied: &SpecResponse, loaded: &Loaded, ui: &Ui) -> Result<(), Failure> {
+    if revives_key(applied, &loaded.spec) && ui.reverting_spec.as_ref() != Some(&loaded.digest) {
+        let cause = "this spec is outdated: it would encrypt backups to a key that has since been removed from `recipients`";
+        return Err(outdated(cause, &[]));
+    }
+    Ok(())
 }
 
 async fn plan_of(
@@ -130,6 +176,10 @@ async fn plan_of(
 ) -> Result<PlanResponse, Failure> {
     let request = PlanRequest { source: planning::source(loaded), text: loaded.text.clone() };
     Ok(Box::pin(agent.plan(request)).await?.into_inner())
+}
+
+fn unconfirmed(applied: &SpecResponse, loaded: &Loaded, plan: PlanView) -> Vec<String> {
+    parsed(applied).map_or_default(|current| review::unconfirmed(&current, &loaded.spec, plan))
 }
 
 /// Returns whether there was a question. A refused plan gets one too, because a paused cluster
@@ -143,16 +193,27 @@ fn consent(
     let has_plan = !plan.json.is_empty();
     let plan = planning::with_review(plan, applied, loaded);
     let view = PlanView::parse(&plan.json);
-    let risks = view.risks.into_iter().filter(|risk| risk.asks);
-    let stale = outdated(applied, loaded, view.rolled_back_to, ui);
-    let mut dangers = Vec::from_iter(stale.clone());
-    dangers.extend(risks.map(|risk| risk.text));
+    let stale = older_base(applied, loaded, view.rolled_back_to, ui).map(|it| undoing(it, applied));
+    let risks = if needs_consent(applied, ui) {
+        view.risks.into_iter().map(|risk| risk.text).collect()
+    } else if ui.assumes_yes() {
+        Vec::new()
+    } else {
+        unconfirmed(applied, loaded, view)
+    };
+    let dangers = Vec::from_iter(stale.iter().chain(&risks).cloned());
     if dangers.is_empty() {
         return Ok(false);
     }
     if has_plan {
-        // The plan ends with the risks.
         ui.error(&plan.text);
+    }
+    let summary = listed(&loaded.spec.name, &dangers);
+    if stale.is_some() && !asks(ui) {
+        return Err(outdated(&summary, if risks.is_empty() { &[] } else { &["--yes"] }));
+    }
+    if has_plan && asks(ui) {
+        // The plan ends with the risks.
         stale.iter().for_each(|danger| ui.error(&format!("This {danger}.")));
         require(&format!("Continue in cluster {}?", loaded.spec.name), ui)?;
     } else {
@@ -162,75 +223,43 @@ fn consent(
     Ok(true)
 }
 
-/// The phrase for a spec that is based on an earlier revision, unless that is intended.
-fn outdated(
+/// The earlier revision on which a spec is based, unless that is intended.
+fn older_base(
     applied: &SpecResponse,
     loaded: &Loaded,
     rolled_back_to: Option<u64>,
     ui: &Ui,
-) -> Option<String> {
-    if ui.edited_spec.as_ref() == Some(&loaded.digest) {
+) -> Option<u64> {
+    if ui.reverting_spec.as_ref() == Some(&loaded.digest) {
         return None;
     }
     let earlier = applied.earlier.iter().map(|it| (it.revision, it.text.as_str()));
-    // An older agent does not send its earlier revisions.
-    let copy_of = Some(applied.copy_of).filter(|it| *it > 0 && applied.earlier.is_empty());
-    let older = plan::review::older_base(&loaded.text, &applied.text, earlier, rolled_back_to)
-        .or(copy_of)?;
-    Some(format!(
-        "applies a spec that is based on revision {older}, undoing changes of the current \
+    let base = review::older_base(&loaded.text, &applied.text, earlier, rolled_back_to)?;
+    // A CI job that is run again checks out an old commit over the file that was applied last.
+    let is_checkout =
+        is_protected(applied) && applied.earlier.iter().any(|it| it.text == loaded.text);
+    (is_checkout || !applied_files::was_applied_last(loaded, applied)).then_some(base)
+}
+
+fn undoing(base: u64, applied: &SpecResponse) -> String {
+    format!(
+        "applies a spec that is based on revision {base}, undoing changes of the current \
          revision {} (compare it with `etcd-manager spec`)",
         applied.revision
-    ))
+    )
 }
 
-/// Warns of a spec that would undo a later revision, or refuses it with `protect` or a dropped key.
-pub(crate) async fn check_outdated(
-    agent: &mut AgentClient<Channel>,
-    applied: &SpecResponse,
-    loaded: &Loaded,
-    ui: &mut Ui,
-) -> Result<(), Failure> {
-    if revives_key(applied, &loaded.spec) && ui.edited_spec.as_ref() != Some(&loaded.digest) {
-        let text = "this spec is outdated: it would encrypt backups to a key that has since been removed from `recipients`\n\
-            Update your file, for example with `git pull`. To use that key again on purpose, pass `--revert` to `plan` and `apply`";
-        return Err(Failure::new(REFUSED, text));
-    }
-    if outdated(applied, loaded, None, ui).is_none() {
-        return Ok(());
-    }
-    let limit = if is_protected(applied) { PLAN_MAX } else { WARNING_MAX };
-    let plan = timeout(limit, plan_of(agent, loaded)).await.ok().and_then(Result::ok);
-    let rolled_back_to = plan.and_then(|it| PlanView::parse(&it.json).rolled_back_to);
-    let Some(danger) = outdated(applied, loaded, rolled_back_to, ui) else { return Ok(()) };
-    if is_protected(applied) {
-        let text = format!(
-            "the cluster has `protect = true`, and this {danger}\n\
-             Merge those changes into your file. To undo them on purpose, pass `--revert` to `plan` and `apply`"
-        );
-        return Err(Failure::new(REFUSED, text));
-    }
-    ui.warning(&format!(
-        "this {danger}\nIf that is unintended, update your file, for example with `git pull`. To refuse outdated specs, set `protect = true` under [apply]"
-    ));
-    Ok(())
+fn outdated(cause: &str, options: &[&str]) -> Failure {
+    let command = repeated_with(&[&["--revert"], options].concat());
+    let text = format!(
+        "{cause}\nNothing was changed. Update your file, for example with `git pull`. To undo those changes on purpose, run:\n  {command}"
+    );
+    Failure::new(REFUSED, text)
 }
 
-/// Asks the question of [`before_apply`] early, before an edit is written to the spec file.
-pub(crate) async fn before_edit(
-    edited: &Loaded,
-    agent_options: &AgentOptions,
-    ui: &mut Ui,
-) -> Result<(), Failure> {
-    // A removal can lead back to the text of an earlier revision.
-    allow_revert(edited, ui);
-    if !ui.assumes_yes()
-        && let Some(mut agent) = connect::find_agent(&edited.spec, agent_options).await
-        && let Some(applied) = connect::applied_spec(&mut agent, "").await?
-    {
-        before_setup(&mut agent, &applied, edited, ui).await?;
-    }
-    Ok(())
+pub(crate) fn refusal(cause: &str) -> Failure {
+    let command = repeated_with(&["--yes"]);
+    Failure::new(REFUSED, format!("{cause}\nNothing was changed. To confirm it, run:\n  {command}"))
 }
 
 /// Asks before the whole cluster or its quorum is stopped. No `nodes` means all.
@@ -281,17 +310,19 @@ fn outage(report: &StatusReport, nodes: &[String]) -> Option<&'static str> {
         .then_some("leaves no quorum; clients get no service until `etcd-manager start`")
 }
 
+fn listed(cluster: &str, dangers: &[String]) -> String {
+    format!("\nIn cluster {cluster}, this:\n  - {}", dangers.join("\n  - "))
+}
+
 fn ask(cluster: &str, dangers: &[String], ui: &mut Ui) -> Result<(), Failure> {
-    ui.error(&format!("\nIn cluster {cluster}, this:\n  - {}", dangers.join("\n  - ")));
+    ui.error(&listed(cluster, dangers));
     require("Continue?", ui)
 }
 
-/// Fails unless the operator agrees. Call it only if [`needs_consent`].
+/// Fails unless the operator agrees on a terminal. Do not call it with `--yes`.
 pub(crate) fn require(question: &str, ui: &mut Ui) -> Result<(), Failure> {
     if !ui.can_ask() {
-        let text = "the cluster has `protect = true`, so this change needs a confirmation\n\
-            Run the command on a terminal, or pass `--yes`";
-        return Err(Failure::new(REFUSED, text));
+        return Err(refusal("this change needs a confirmation, and there is no terminal"));
     }
     if ui.confirm(question)? {
         return Ok(());

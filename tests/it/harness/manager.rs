@@ -91,7 +91,7 @@ impl Managed {
         arguments: &[&str],
         environment: &[(String, String)],
     ) -> Result<Said> {
-        self.run_program(&oracle::manager(), arguments, environment)
+        self.run_program(&oracle::manager(), &confirmed(arguments), environment)
     }
 
     /// Runs another `etcd-manager`, such as a released one.
@@ -138,6 +138,13 @@ impl Managed {
     pub(crate) fn processes(&self) -> Result<Vec<(i32, String)>> {
         processes_of(&[self.root.path().display().to_string()])
     }
+}
+
+/// Adds `--yes` to an `apply`: the operator of a scenario means every edit. Tests of the refusals run
+/// the program through `Managed::run_program` or `Hosts::run_at`, which add nothing.
+pub(crate) fn confirmed<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
+    let lacks_consent = arguments.first() == Some(&"apply") && !arguments.contains(&"--yes");
+    arguments.iter().copied().chain(lacks_consent.then_some("--yes")).collect()
 }
 
 /// The pids and command lines of the agents, shims and nodes whose command line or data directory

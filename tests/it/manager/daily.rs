@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use disk::RealDisk;
 use serde_json::Value;
 
 use crate::harness::{
@@ -30,6 +31,7 @@ fn on_terminal(managed: &Managed, arguments: &[&str], typed: &str) -> Result<(i3
     keyboard.write_all(typed.as_bytes())?;
     let mut child = Command::new(oracle::manager())
         .args(arguments)
+        .env("ETCD_MANAGER_CONTEXTS", managed.root().join("contexts.toml"))
         .envs(managed.environment.iter().cloned())
         .current_dir(managed.root())
         .stdin(terminal.slave)
@@ -87,7 +89,7 @@ fn drafts(managed: &Managed) -> Result<Vec<String>> {
 }
 
 #[test]
-fn dangerous_changes_ask_on_a_terminal_and_nowhere_else() -> Result<()> {
+fn dangerous_changes_ask_on_a_terminal_and_are_refused_in_a_script() -> Result<()> {
     let managed = Managed::new(3, "")?;
     accepted(&managed, &["apply"], 0)?;
     let before = pids(&managed.status()?)?;
@@ -104,15 +106,27 @@ fn dangerous_changes_ask_on_a_terminal_and_nowhere_else() -> Result<()> {
         declined(&managed, &["apply"])?.contains(&phrases::change::remove_member("n3")),
         "the plan is shown"
     );
+    let script = |arguments: &[&str]| managed.run_program(&oracle::manager(), arguments, &[]);
+    let refused = |arguments: &[&str], command: &str| {
+        let output = script(arguments)?;
+        let advice = format!("  etcd-manager {command}\n");
+        ensure!(output.code == 5 && output.err.ends_with(&advice), "{arguments:?}: {output:?}");
+        Ok(())
+    };
+    refused(&["apply", "--now"], "apply --now --yes")?;
+    refused(&["user", "add", "u", "--password"], "user add u --password --yes")?;
+
+    // Another file is outdated with the first revision, but the one that was applied last is not.
     managed.write_spec("")?;
-    declined(&managed, &["apply"])?;
+    disk::replace(&RealDisk, &managed.root().join("old.toml"), &fs::read(managed.spec())?)?;
+    ensure!(declined(&managed, &["apply", "old.toml"])?.contains(phrases::agent::EARLIER_REVISION));
+    refused(&["plan", "old.toml"], "plan old.toml --revert")?;
+    refused(&["apply", "old.toml", "--yes"], "apply old.toml --yes --revert")?;
     let status = managed.status()?;
     assert_eq!((pids(&status)?, &status["spec_revision"]), (before, &Value::from(2)));
-
-    for (command, warns) in [("plan", true), ("apply", true), ("plan", false), ("apply", false)] {
-        let output = managed.run(&[command])?;
-        let has_warned = output.err.contains(phrases::agent::EARLIER_REVISION);
-        ensure!(output.code == 0 && has_warned == warns, "{command}: {output:?}");
+    for command in ["plan", "apply"] {
+        let output = script(&[command])?;
+        ensure!(output.code == 0, "{command}: {output:?}");
     }
     accepted(&managed, &["member", "remove", "n3"], 1)?;
     ensure!(!managed.ended(&["stop", "n9"], 2)?.contains("n3"), "a removed node is not listed");

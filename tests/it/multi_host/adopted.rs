@@ -292,7 +292,7 @@ fn undo_after_an_upgrade_requires_the_old_script_to_start_the_new_version() -> R
     let path = |binary: &PathBuf| binary.display().to_string();
     let spec = fs::read_to_string(manual.hosts.spec())?.replace(&path(&etcd), &path(&next));
     write_spec(&manual, &spec.replace("capnslog", "zap"))?;
-    let said = run(&["apply"])?;
+    let said = run(&["apply", "--yes"])?;
     ensure!(said.code == 0, "{said:?}");
     let said = run(&["adopt", "--undo"])?;
     ensure!(said.code == 5 && said.err.contains(&adoption::script_starts("3.4.23")), "{said:?}");

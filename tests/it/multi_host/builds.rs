@@ -116,7 +116,9 @@ fn everything_works(
     for (build, number, count) in [(Build::This, earlier, count), (released, this, count + 1)] {
         hosts.write_spec(&flags(count))?;
         let arguments = ["apply", "cluster.toml", "--timeout", "90s", "--agent", &agent(number)];
-        let out = ok(hosts, build, &arguments)?;
+        // The spec may drop the backups of an earlier check.
+        let consent: &[&str] = if matches!(build, Build::This) { &["--yes"] } else { &[] };
+        let out = ok(hosts, build, &[&arguments, consent].concat())?;
         ensure!(out.contains(&count.to_string()), "{out}");
         let status = hosts.await_converged(number)?;
         for host in &hosts.numbers {
@@ -298,7 +300,8 @@ fn data_stays(hosts: &mut Hosts, via: u8) -> Result<()> {
 /// Every release but the oldest knows these commands, so they work through an agent of either build.
 fn backups_and_defragmentation_work(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     hosts.write_spec(&format!("{}[backup]\nto = \"data/backups\"\n", flags(6050)))?;
-    hosts.apply()?;
+    // The second check returns to this spec, after the release has applied another one.
+    hosts.succeed(&["apply", "--revert", "--timeout", "90s"])?;
     for (creator, verifier) in [(earlier, this), (this, earlier)] {
         let out = ok(hosts, Build::This, &["backup", "create", "--agent", &agent(creator)])?;
         ensure!(out.contains(": revision "), "{out}");

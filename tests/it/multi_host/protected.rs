@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::harness::{
     documents,
-    hosts::{Hosts, Profile},
+    hosts::{Hosts, OPERATOR, Profile},
 };
 
 #[test]
@@ -16,7 +16,7 @@ fn a_script_applies_only_reviewed_and_current_specs() -> Result<()> {
     let hosts = Hosts::initialized_with(Profile::with(""), &["--auth", "--protect"])?;
     hosts.apply()?;
     let run = |command: &str, code: i32| {
-        let output = hosts.run(&command.split(' ').collect::<Vec<_>>())?;
+        let output = hosts.run_at(OPERATOR, &command.split(' ').collect::<Vec<_>>())?;
         ensure!(output.code == code, "{command}: {output:?}");
         anyhow::Ok(output)
     };
@@ -44,7 +44,7 @@ fn a_script_applies_only_reviewed_and_current_specs() -> Result<()> {
 
     let outdated = fs::read(hosts.spec())?;
     run("user add shop --prefix /shop/", 0)?;
-    assert_eq!(run("user remove shop", 5)?.err.matches("protect = true").count(), 1);
+    assert_eq!(run("user remove shop", 5)?.err.matches("--yes").count(), 1);
     run("stop", 5)?;
     fs::write(hosts.spec(), outdated)?;
     for command in ["plan", "apply", "apply --yes", "apply --revert"] {

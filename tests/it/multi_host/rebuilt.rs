@@ -48,7 +48,10 @@ fn rebuild(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
     fs::remove_file(hosts.contexts_of(OPERATOR))?;
 
     let address = hosts.host(NEW);
-    hosts.succeed(&[&["init", "many", address.as_str()][..], &source[..]].concat())?;
+    let init = [&["init", "many", address.as_str()][..], &source[..]].concat();
+    let unconfirmed = hosts.run(&init)?;
+    ensure!(unconfirmed.code == 5 && !hosts.spec().exists(), "{unconfirmed:?}");
+    hosts.succeed(&[&init[..], &["--yes"]].concat())?;
     let dry_run = ["restore", "--key-file", "offline.key", "--dry-run"];
     let early = hosts.run(&dry_run)?;
     ensure!(early.code == 4 && early.err.contains(&address), "{early:?}");
@@ -119,7 +122,7 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
     fs::remove_file(hosts.contexts_of(OPERATOR))?;
 
     let address = hosts.host(NEW);
-    let init = ["init", "many", &address, "--from", to, "--key-file", "offline.key"];
+    let init = ["init", "many", &address, "--from", to, "--key-file", "offline.key", "--yes"];
     fs::write(hosts.spec(), with_admin)?;
     let in_clone = hosts.run(&["init", "many", "--from", to, "--key-file", "offline.key"])?;
     ensure!(in_clone.code == 5 && in_clone.err.contains("--operator"), "{in_clone:?}");

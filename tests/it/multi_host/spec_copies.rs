@@ -8,7 +8,7 @@ use super::{SOON, agent, flags};
 use crate::harness::{hosts::Hosts, wait};
 
 #[test]
-fn an_edit_directly_after_spec_write_is_applied() -> Result<()> {
+fn an_edit_directly_after_spec_write_is_applied_unless_it_is_risky() -> Result<()> {
     let settings = |count| format!("[agent]\nauto-apply = true\n{}", flags(count));
     let mut hosts = Hosts::with_own_specs(1)?;
     hosts.write_spec(&settings(5000))?;
@@ -27,5 +27,14 @@ fn an_edit_directly_after_spec_write_is_applied() -> Result<()> {
     wait::until_blocking(SOON, "the edit is applied", || {
         ensure!(hosts.succeed(&["spec"])? == fs::read_to_string(&copy)?);
         Ok(())
-    })
+    })?;
+
+    let applied = fs::read_to_string(&copy)?;
+    hosts.write_own_spec(15, &format!("{}unsafe-no-fsync = true\n", settings(6000)))?;
+    wait::until_blocking(SOON, "the risky edit waits for a confirmation", || {
+        ensure!(hosts.status_of(15)?.to_string().contains("--revert --yes"));
+        Ok(())
+    })?;
+    ensure!(hosts.succeed(&["spec"])? == applied);
+    Ok(())
 }

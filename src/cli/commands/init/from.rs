@@ -9,7 +9,7 @@ use ops::{
         options::{AgentOptions, TlsOptions},
     },
     environment::Environment,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, Outcome},
     provision::enrol::tokens::shown,
     rebuild::{source::SourceRequest, workstation::Recovered},
     reporter::Reporter,
@@ -19,7 +19,7 @@ use similar::TextDiff;
 use spec::Loaded;
 
 use super::write_spec;
-use crate::ui::Ui;
+use crate::ui::{Ui, confirm};
 
 pub(super) async fn run(
     request: &SourceRequest<'_>,
@@ -82,7 +82,7 @@ pub(super) async fn run(
     Ok(Outcome::Done)
 }
 
-/// Shows the stored settings, and asks for confirmation on a terminal.
+/// Shows the stored settings, and obtains a confirmation. A script needs none for its own spec file.
 fn review(recovered: &Recovered, ui: &mut Ui) -> Result<(), Failure> {
     let spec = &recovered.loaded.spec;
     ui.line(&format!("Found cluster {} in {}:", spec.name, recovered.source.store.dir().display()));
@@ -101,14 +101,13 @@ fn review(recovered: &Recovered, ui: &mut Ui) -> Result<(), Failure> {
     });
     // A host could obtain the CA by adding its own recipient to the stored spec.
     let shares_ca = recovered.fingerprint.is_some() && !recovered.other_recipients().is_empty();
-    let refusal = if ui.assumes_yes() {
-        None
-    } else if ui.can_ask() {
-        (!ui.confirm("Are they yours?")?).then_some("not confirmed; nothing was written")
-    } else {
-        shares_ca.then_some("nothing was written: the spec has other recipients, which could decrypt the CA. If they are yours, pass --yes")
-    };
-    refusal.map_or(Ok(()), |text| Err(Failure::new(REFUSED, text)))
+    if ui.assumes_yes() || !ui.can_ask() && recovered.own_text.is_some() && !shares_ca {
+        return Ok(());
+    }
+    if shares_ca {
+        ui.error("The stored spec has other recipients, which could decrypt the CA.");
+    }
+    confirm::require("Are these settings yours?", ui)
 }
 
 /// Compares the recovered spec with the running cluster's, and registers the new operator certificate.

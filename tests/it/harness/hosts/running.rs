@@ -5,7 +5,7 @@ use std::{path::PathBuf, process::Command, thread::JoinHandle};
 use anyhow::{Context, Result, ensure};
 
 use super::{Hosts, OPERATOR, joined};
-use crate::harness::ctl::Said;
+use crate::harness::{ctl::Said, manager::confirmed};
 
 impl Hosts {
     /// Runs `etcd-manager` on the operator's machine.
@@ -32,7 +32,7 @@ impl Hosts {
 
     /// Like [`Hosts::run`], in the background.
     pub(crate) fn run_in_background(&self, arguments: &[&str]) -> JoinHandle<Result<Said>> {
-        self.run_on(OPERATOR, self.manager(), arguments)
+        self.run_on(OPERATOR, self.manager(), &confirmed(arguments))
     }
 
     /// A machine's contexts file, which replaces that of the user who runs the tests.

@@ -107,7 +107,7 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
     // A recipient that was added on a host does not reach the workstation's spec file unnoticed.
     let add = "key=$(etcd-manager backup keygen other.key) && \
         sed \"s/^recipients = ./&'$key', /\" cluster.toml >/var/lib/cluster.toml && cd /var/lib";
-    site.expect(0, 15, &format!("{add} && {APPLY}"))?;
+    site.expect(0, 15, &format!("{add} && {APPLY} --yes"))?;
     let refused = run(5, "etcd-manager user add web --prefix /web/")?;
     ensure!(refused.err.contains("age1"), "{refused:?}");
     run(0, "etcd-manager spec --write cluster.toml && etcd-manager user add web --prefix /web/")?;
