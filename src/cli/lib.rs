@@ -20,6 +20,7 @@ mod local_audit;
 mod options;
 mod overview;
 mod requests;
+mod restarts;
 mod revisions;
 mod run;
 mod ui;

@@ -257,7 +257,12 @@ removals() {
     expect 5 uninstall 10.0.0.3 10.0.0.2 --ssh root --yes
     expect 5 uninstall 10.0.0.3 --ssh root; mentions --yes
     on 3 systemctl -q is-enabled etcd-manager || failed "host 3 was changed"
+    # A key is deleted only while the workstation has a copy.
+    local copy=$home/pki/host-files/etc/etcd-manager/backup.key
+    install -D -m 600 "$home/backup.key" "$copy"
     expect 0 uninstall 10.0.0.3 --ssh root --yes
+    [ ! -e "$work/3/root/etc/etcd-manager/backup.key" ] || failed "host 3 still has the backup key"
+    rm "$copy"
     on 3 find /var/lib/etcd-manager/prod -name '*.wal' | grep . || failed "the data on host 3 is lost"
     on 2 systemctl -q is-active etcd-nodes || failed "host 2 has no unit for its nodes"
     expect 0 destroy --confirm prod
@@ -371,7 +376,6 @@ downgrade() {
     cp "$home/cluster.toml" "$work/plain.toml"
     printf '[apply]\nprotect = true\n' >>"$home/cluster.toml"
     eventually "the upgraded agent has reported its build" on 9 etcd-manager plan
-    expect 0 plan; mentions irreversible
     expect 0 apply
     cp "$work/plain.toml" "$home/cluster.toml"
     expect 0 apply --revert --yes

@@ -123,6 +123,17 @@ impl Agents {
         client(&self.credentials, Target { host, address: &address })
     }
 
+    /// A connection to an agent that answers, or else to the first one.
+    pub(crate) async fn any_client(&self) -> Result<AgentClient<Channel>, Failure> {
+        for host in &self.hosts {
+            let mut agent = self.client(host)?;
+            if let Ok(Ok(_)) = timeout(ANSWER_MAX, connect::status(&mut agent)).await {
+                return Ok(agent);
+            }
+        }
+        self.client(self.hosts.first().map_or_default(String::as_str))
+    }
+
     /// Sends a request to a host's agent, and returns the state of its certificates.
     pub(crate) async fn call(
         &self,

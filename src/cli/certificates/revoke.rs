@@ -18,15 +18,13 @@ pub(crate) fn line(name: &str, serial: &str) -> String {
     format!("revoked  {name} (serial {serial})")
 }
 
-/// Archives the holder's directory too, and returns the serial numbers. `advises_restart` is false if
-/// the user already has that advice.
+/// Archives the holder's directory too. Returns the serial numbers, and the agents that were told.
 pub(crate) async fn revoke(
     found: &PkiLocation,
     name: &str,
-    advises_restart: bool,
     environment: &Environment,
     ui: &mut Ui,
-) -> Result<Vec<String>, Failure> {
+) -> Result<(Vec<String>, Agents), Failure> {
     let store = found.open(environment)?;
     let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
     let dir = store.people()?.into_iter().find(is_named);
@@ -68,17 +66,10 @@ pub(crate) async fn revoke(
     } else if !ledger.is_complete() {
         ui.note(&format!("this covers the certificates of {name} that the cluster has recorded"));
     }
-    let has_stock = agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree);
-    if advises_restart && has_stock && agents.spec.pki.is_some() {
-        ui.note(
-            "stock etcd rejects the revoked certificates on new connections, but \
-             keeps open ones. To close them, run `etcd-manager restart --all`",
-        );
-    }
     if was_operator && !ui.is_step {
         ui.error(&remaining_access(name, &agents.spec));
     }
-    Ok(serials)
+    Ok((serials, agents))
 }
 
 /// Lists the access of a former operator that a revocation does not end.

@@ -1,4 +1,5 @@
-//! `ctl`: replaces this process with etcdctl, configured for the cluster.
+//! `ctl`: replaces this process with etcdctl, configured for the cluster. A command that changes
+//! something is recorded in the audit log first.
 
 use std::{
     collections::BTreeMap, ffi::OsString, os::unix::process::CommandExt, path::Path,
@@ -7,6 +8,7 @@ use std::{
 
 use clap::Args;
 use ops::{
+    audit::{self, Audited},
     connect,
     environment::{Environment, installed_etcdctl},
     outcome::{Failure, Outcome},
@@ -21,6 +23,15 @@ use crate::{
 
 /// The options of etcdctl that choose a user.
 const LOGIN_OPTIONS: [&str; 4] = ["user", "password", "password-file", "auth-jwt-token"];
+/// The options of etcdctl that take no value. The word after any other option may be a secret.
+const SWITCHES: &str = "--debug --hex --insecure-discovery --insecure-skip-tls-verify \
+    --insecure-transport --prefix --from-key --range --prev-kv --ignore-value --ignore-lease \
+    --no-password --interactive -i --learner --physical --cluster";
+/// The commands and subcommands that change nothing.
+const READS: &str =
+    "get watch endpoint version help completion options list status timetolive keep-alive";
+/// The commands whose second word is a subcommand.
+const GROUPS: &str = "alarm auth check downgrade lease member role snapshot user";
 const API_VARIABLE: &str = "ETCDCTL_API";
 
 #[derive(Debug, Args)]
@@ -91,12 +102,57 @@ pub(crate) async fn run(
     if defaults_to_v3(&program) {
         variables.remove(API_VARIABLE);
     }
+    if let Some(details) = change(&ctl.arguments) {
+        let agent = Box::pin(audit::find_agent(&ctl.spec.file, &ctl.agent_options)).await;
+        // No result follows, because etcdctl replaces this process.
+        drop(Audited::start(agent, "ctl", details, environment, ui).await);
+    }
     connect::multiplex::close_all();
     let error = command(&program, ctl, variables).exec();
     Err(Failure::failed(format!(
         "cannot run {}: {error}. Install the etcd-manager package, or put etcdctl in the PATH (docs/etcd-node/etcdctl.md)",
         program.display()
     )))
+}
+
+/// Describes a command that may change the cluster, without values and passwords. `None` for a read.
+fn change(arguments: &[OsString]) -> Option<String> {
+    let is_in = |list: &str, word: &str| list.split(' ').any(|it| it == word);
+    let mut words = arguments.iter().map(|word| word.to_string_lossy().into_owned());
+    let (mut operands, mut scope) = (Vec::new(), Vec::new());
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--" => operands.extend(words.by_ref()),
+            "--help" | "-h" => return None,
+            "--prefix" | "--from-key" | "--prefix=true" | "--from-key=true" => scope.push(word),
+            option if option.starts_with('-') => {
+                let has_value =
+                    option.contains('=') || !option.starts_with("--") && option.len() > 2;
+                if !has_value && !is_in(SWITCHES, option) {
+                    words.next();
+                }
+            }
+            _ => operands.push(word),
+        }
+    }
+    let command = operands.first()?.clone();
+    let verb = if is_in(GROUPS, &command) { operands.get(1)? } else { &command };
+    if is_in(READS, verb) {
+        return None;
+    }
+    let shown = match command.as_str() {
+        "del" | "role" => 6,
+        "put" | "compaction" | "move-leader" | "lock" | "elect" => 2,
+        group if is_in(GROUPS, group) => 3,
+        // An abbreviation, whose operands are unknown.
+        _ => 1,
+    };
+    operands.truncate(shown);
+    if command == "user" {
+        // `user add NAME:PASSWORD`
+        operands.iter_mut().for_each(|word| word.truncate(word.find(':').unwrap_or(word.len())));
+    }
+    Some([operands, scope].concat().join(" "))
 }
 
 /// API v2's commands have no `version`.
@@ -123,4 +179,29 @@ fn command(program: &Path, ctl: &Ctl, variables: BTreeMap<String, String>) -> Co
         command.env_remove(variable(option));
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_recorded_without_its_secrets() {
+        for (line, recorded) in [
+            ("del --prefix /app/", Some("del /app/ --prefix")),
+            ("--user root:HUSH -w json del a b", Some("del a b")),
+            ("-wjson put --ignore-lease key HUSH", Some("put key")),
+            ("put --lease 7 -- list HUSH", Some("put list")),
+            ("pu key HUSH", Some("pu")),
+            ("user add ann:HUSH", Some("user add ann")),
+            ("user add --new-user-password HUSH ann", Some("user add ann")),
+            ("--password get auth disable", Some("auth disable")),
+            ("get del --prefix", None),
+            ("member list", None),
+            ("del --help", None),
+        ] {
+            let arguments = Vec::from_iter(line.split(' ').map(OsString::from));
+            assert_eq!(change(&arguments).as_deref(), recorded, "{line}");
+        }
+    }
 }

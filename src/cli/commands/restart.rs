@@ -8,15 +8,13 @@ use host::{MemberHealth, MemberReport, MemberState};
 use ops::{
     connect,
     environment::Environment,
-    outcome::{Failure, OK, Outcome, REFUSED},
+    outcome::{Failure, Outcome, REFUSED},
     reporter::Reporter,
 };
 use tonic::transport::Channel;
 use wire::agentpb::{RestartRequest, agent_client::AgentClient};
 
-use crate::{options::RequestArgs, requests::agent_to_ask, ui::Ui};
-
-const INTERRUPTED: &str = "interrupted; the agent finishes the current step and starts no other";
+use crate::{options::RequestArgs, requests::agent_to_ask, restarts::in_turn, ui::Ui};
 
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
@@ -51,7 +49,7 @@ async fn restart_all(
     request_args: &RequestArgs,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let mut members = connect::status(agent).await?.members;
+    let members = connect::status(agent).await?.members;
     if members.is_empty() {
         let text = "there are no nodes to restart; run `etcd-manager apply` to create the cluster";
         return Err(Failure::new(REFUSED, text));
@@ -74,7 +72,7 @@ async fn restart_all(
     let (absent, present): (Vec<_>, Vec<_>) = members
         .iter()
         .partition(|member| is_outside(member) && member.health == MemberHealth::Unknown);
-    let mut left: BTreeSet<String> = present.iter().map(|member| member.name.clone()).collect();
+    let left: BTreeSet<String> = present.iter().map(|member| member.name.clone()).collect();
     if left.is_empty() {
         return Err(Failure::failed(
             "no member is reachable; run `etcd-manager status` for the cause",
@@ -83,27 +81,5 @@ async fn restart_all(
     for MemberReport { name, .. } in absent {
         ui.error(&format!("skipping {name}: it is not a member, and its host is unreachable"));
     }
-    while let Some(node) = next(&members, &left) {
-        left.remove(&node);
-        let request = RestartRequest { node, timeout_ms: request_args.timeout_ms() };
-        let lines = agent.restart(request).await?.into_inner();
-        let outcome = ui.follow_with_message(INTERRUPTED, lines, request_args.output).await;
-        if left.is_empty() {
-            return outcome;
-        }
-        if !outcome.as_ref().is_ok_and(|it| it.code() == OK) {
-            ui.error(&format!("not restarted yet: {}", Vec::from_iter(left).join(", ")));
-            return outcome;
-        }
-        // The leader may have changed.
-        members = connect::status(agent).await?.members;
-    }
-    Ok(Outcome::Done)
-}
-
-/// Unhealthy nodes come first, because the others wait for them. The leader comes last.
-fn next(members: &[MemberReport], left: &BTreeSet<String>) -> Option<String> {
-    let waiting = members.iter().filter(|member| left.contains(&member.name));
-    let first = waiting.min_by_key(|member| (member.is_leader(), member.is_healthy()));
-    first.map(|member| member.name.clone())
+    in_turn(agent, members, left, request_args.timeout_ms(), request_args.output, ui).await
 }

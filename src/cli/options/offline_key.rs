@@ -61,7 +61,8 @@ pub(crate) fn ignore_secrets(matches: &ArgMatches) {
     if let Some((_, inner)) = matches.subcommand() {
         return ignore_secrets(inner);
     }
-    for id in [ID, "key_file", "credentials_file"] {
+    let passwords = ["password_file", "from_password_file", "sudo-password-file"];
+    for id in [ID, "key_file", "credentials_file"].into_iter().chain(passwords) {
         if let Some(file) = path(matches, id).filter(|it| it.is_file() && !is_copy(it)) {
             pki::gitignore::add_in_repository(&file);
         }

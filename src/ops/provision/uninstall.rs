@@ -2,6 +2,7 @@
 //! never touched (R4), and neither is the membership (R10). Every step can be repeated.
 
 mod guard;
+pub(super) mod secrets;
 
 use std::{
     fmt, fs, io,
@@ -14,6 +15,7 @@ use spec::{
     tls::{HOSTS_DIR, bare},
 };
 
+use self::secrets::{Secret, Verdict};
 use super::{
     enrol::tokens::PKI_DIR,
     join::{
@@ -60,6 +62,8 @@ pub(super) struct UninstallRequest {
     pub(super) host: String,
     /// The UUID of a cluster whose agents confirm that this host is not among them.
     pub(super) outside_of: Option<String>,
+    #[serde(default)]
+    pub(super) secrets: Vec<Secret>,
     pub(super) is_dry_run: bool,
 }
 
@@ -70,6 +74,8 @@ enum Step {
     Rename(PathBuf),
     /// Reports the keys of another address. They may be another host's, on shared storage.
     Keep(PathBuf),
+    /// Reports a secret of the spec that stays, and the reason.
+    KeepSecret(PathBuf, &'static str),
     /// Reports that the host's keys could not be located.
     UnknownKeys,
 }
@@ -82,6 +88,11 @@ impl fmt::Display for Step {
             Self::Keep(path) => write!(
                 formatter,
                 "keep the private keys in {}; delete them yourself if that was this host's address",
+                path.display()
+            ),
+            Self::KeepSecret(path, reason) => write!(
+                formatter,
+                "keep the secret {}, because {reason}; delete it yourself",
                 path.display()
             ),
             Self::UnknownKeys => write!(
@@ -104,7 +115,7 @@ impl Step {
         match self {
             Self::Run(words) => system::run(&words.iter().map(String::as_str).collect::<Vec<_>>()),
             Self::Delete(path) => delete(path).map_err(cannot("delete", path)),
-            Self::Keep(_) | Self::UnknownKeys => Ok(()),
+            Self::Keep(_) | Self::KeepSecret(..) | Self::UnknownKeys => Ok(()),
             // It was inside a directory that has just been renamed.
             Self::Rename(path) if !path.exists() => Ok(()),
             Self::Rename(path) => {
@@ -136,6 +147,16 @@ pub(super) async fn uninstall(
     let mut deleted: Vec<PathBuf> = file.iter().filter_map(certificate_dir).collect();
     let drop_ins = drop_ins();
     deleted.extend(drop_ins.iter().cloned().chain([lib.join("etcdctl")]).chain(programs));
+    let mut kept = Vec::new();
+    for secret in &request.secrets {
+        let path = secret.path.clone();
+        match secret.verdict(&*environment.disk) {
+            Some(Verdict::Delete) => deleted.push(path),
+            Some(Verdict::OnlyCopy) => kept.push(Step::KeepSecret(path, "it may be the only copy")),
+            Some(Verdict::Foreign) => kept.push(Step::KeepSecret(path, "others may use it")),
+            None => {}
+        }
+    }
     deleted.retain(|path| path.exists());
     let units = units();
     let checked = async {
@@ -149,7 +170,7 @@ pub(super) async fn uninstall(
     Box::pin(checked).await.map_err(|obstacle| Failure::failed(obstacle.to_string()))?;
 
     let mut steps = service_steps(&units, has_config.then_some(&*config), environment);
-    steps.extend(deleted.into_iter().map(Step::Delete));
+    steps.extend(deleted.into_iter().map(Step::Delete).chain(kept));
     if let Some(own) = file.as_ref().and_then(certificate_dir) {
         steps.extend((!has_config && !own.exists()).then_some(Step::UnknownKeys));
         let all = own.parent().into_iter().flat_map(list);

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use crate::harness::{
     hosts::{Hosts, Profile, copy_dir, joined},
+    manager::pids,
     oracle::Kind,
     phrases::access,
     wait::until_blocking,
@@ -62,6 +63,8 @@ fn applications_are_confined(server: Kind) -> Result<()> {
 
     // Drift in declared names is corrected. Other users stay.
     ok("ctl user add guest:secret", "created")?;
+    let audit = hosts.succeed(&["events", "--audit"])?;
+    ensure!(audit.contains("user add guest") && !audit.contains("guest:secret"), "{audit}");
     ok("ctl role grant-permission web read /db/a", "updated")?;
     until_blocking(SOON, "status shows the drift", || {
         let status = hosts.run(&["status"])?;
@@ -100,7 +103,11 @@ fn applications_are_confined(server: Kind) -> Result<()> {
         hosts
             .shell(host, &format!("grep -rq -e hush- -e {} {dir}; [ $? = 1 ]", password.trim()))?;
     }
+    let running = || pids(&hosts.status_of(15)?);
+    let old = running()?;
     ok("user remove db", "revoked  db")?;
+    let restarted = old.iter().zip(running()?).filter(|(old, new)| **old != *new).count();
+    assert_eq!(restarted, if server == Kind::Ours { 0 } else { 3 }, "only a restart ends watches");
     expect(&hosts, "ctl role get db", 1, "not found")?;
     // A host has no CA, but knows the certificate.
     let removed = hosts.run_at(15, &["user", "remove", "web"])?;
@@ -143,7 +150,8 @@ fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
         // A host that is down does not keep users from changing.
         hosts.power_off(if hosts.leader()? == 17 { 16 } else { 17 })?;
         until_blocking(SOON, "etcd has a leader", || expect(&hosts, "user list", 0, "db"))?;
-        expect(&hosts, "user remove db", 0, "revoked  db")?;
+        // Stock etcd cannot be restarted now, so the user's connections stay open.
+        expect(&hosts, "user remove db", i32::from(server != Kind::Ours), "revoked  db")?;
     }
     Ok(())
 }

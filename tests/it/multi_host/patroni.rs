@@ -186,9 +186,6 @@ fn stays_writable_during_a_rotation(server: Kind) -> Result<()> {
     // Four renewals outlast the lock's TTL.
     was_never_demoted()?;
     was_never_demoted()?;
-    // Stock etcd has kept the connections with the revoked certificate until now.
-    hosts.succeed(&["restart", "--all"])?;
-    was_never_demoted()?;
 
     // Only now, because `failsafe_mode` would hide a failure of the steps above.
     hosts.succeed(&["ctl", "put", "/service/main/config", r#"{"failsafe_mode":true}"#])?;

@@ -159,7 +159,8 @@ fn revocation_covers_a_name(hosts: &Hosts, server: Kind) -> Result<()> {
     exits(hosts, "pki issue ann --for reader --renew", 0)?;
     hand_over(hosts, "ann", "ann-reader")?;
     exits(hosts, &format!("status {}", credentials("ann-operator")), 0)?;
-    let watch = open_watch(hosts)?;
+    // Every revocation restarts stock etcd.
+    let early = (server == Kind::Ours).then(|| open_watch(hosts)).transpose()?;
     for _ in 0..2 {
         let output = exits(hosts, "pki revoke ann", 0)?;
         ensure!(!output.err.contains(UNRECORDED), "{output:?}");
@@ -170,11 +171,10 @@ fn revocation_covers_a_name(hosts: &Hosts, server: Kind) -> Result<()> {
     exits(hosts, "pki revoke nobody", 5)?;
     a_missing_operator_certificate_is_reported(hosts)?;
 
+    let watch = early.map_or_else(|| open_watch(hosts), Ok)?;
     ensure!(!watch.is_finished(), "another holder's revocation closed the watch");
-    let output = exits(hosts, "pki revoke app", 0)?;
-    let is_ours = server == Kind::Ours;
-    ensure!(output.err.contains(access::KEEPS_CONNECTIONS) != is_ours, "{output:?}");
-    ensure!(joined(watch)? == is_ours, "only etcd-node closes the watch");
+    exits(hosts, "pki revoke app", 0)?;
+    ensure!(joined(watch)?, "the watch is still open");
     Ok(())
 }
 

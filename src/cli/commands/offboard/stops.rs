@@ -50,11 +50,6 @@ pub(super) async fn access(job: &Job<'_>) -> Result<Failure, Failure> {
             "the etcd user that the spec does not declare: `etcd-manager ctl user delete {name}`"
         ));
     }
-    if spec.pki.is_some() && !spec.stock_binaries().is_empty() {
-        tasks.push(
-            "etcd, which keeps open connections: run `etcd-manager restart --all`".to_owned(),
-        );
-    }
     let whose = name.map_or_else(|| "all unwanted".to_owned(), |name| format!("{name}'s"));
     Ok(stop(&format!("No secret has been replaced yet. First end {whose} access to:"), &tasks))
 }

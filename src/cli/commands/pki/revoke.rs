@@ -4,11 +4,12 @@ use clap::Args;
 use ops::{
     environment::Environment,
     outcome::{Failure, Outcome},
-    reporter::Reporter,
+    reporter::{Output, Reporter},
 };
 
 use crate::{
     certificates::{locate::PkiDirArgs, revoke},
+    restarts::close_connections,
     ui::Ui,
 };
 
@@ -27,8 +28,14 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let (found, name) = (arguments.location.find()?, &arguments.holder);
-    for serial in revoke::revoke(&found, name, true, environment, ui).await? {
+    let (serials, agents) = revoke::revoke(&found, name, environment, ui).await?;
+    for serial in serials {
         ui.line(&revoke::line(name, &serial));
+    }
+    // Without managed TLS, the certificates are valid only for the agents.
+    if agents.spec.pki.is_some() && !agents.spec.stock_binaries().is_empty() {
+        let mut agent = Box::pin(agents.any_client()).await?;
+        Box::pin(close_connections(&mut agent, &agents.spec, name, Output::Text, ui)).await?;
     }
     Ok(Outcome::Done)
 }

@@ -334,9 +334,7 @@ impl<'a> Credentials<'a> {
         }
         let mut serials = Vec::from_iter(issued.into_iter().map(|it| it.serial));
         if local.is_some() && pki.dir.join(AUTHORITY).exists() {
-            // With authentication, the user's deletion has warned about open watches.
-            let advises_restart = self.spec.accounts.enabled != Some(true);
-            serials = revoke::revoke(pki, name, advises_restart, self.environment, ui).await?;
+            serials = revoke::revoke(pki, name, self.environment, ui).await?.0;
         } else {
             let (revoke, holder) = (serials.clone(), name.to_owned());
             agent

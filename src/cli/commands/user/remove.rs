@@ -16,6 +16,7 @@ use super::{change::Change, credentials::Credentials, list};
 use crate::{
     edit_spec::{self, Base, EditArgs},
     generation::{self, is_managers},
+    restarts::close_connections,
     ui::Ui,
 };
 
@@ -58,7 +59,7 @@ pub(super) async fn run(
     Box::pin(delete(name, &base, how, environment, ui)).await
 }
 
-/// Removes the user from the spec and from etcd, and then revokes its certificates.
+/// Removes the user from the spec and from etcd, and then revokes its certificates and closes its connections.
 pub(super) async fn delete(
     name: &str,
     base: &Base,
@@ -95,6 +96,9 @@ pub(super) async fn delete(
     Box::pin(credentials.revoke(&mut agent, how.request.output, ui)).await?;
     if !remaining.enabled {
         ui.error(list::NOT_ENFORCED);
+    }
+    if remaining.enabled || spec.renewal.is_some() {
+        Box::pin(close_connections(&mut agent, spec, name, how.request.output, ui)).await?;
     }
     Ok(outcome)
 }

@@ -19,15 +19,18 @@ use super::{
 use crate::{
     connect::{self, options::AgentOptions},
     environment::Environment,
+    invocation::repeated_with,
     outcome::{Failure, Outcome, REFUSED},
     provision::{
         enrol::tokens,
-        uninstall::{HOW_TO_LEAVE, UninstallRequest},
+        uninstall::{HOW_TO_LEAVE, UninstallRequest, secrets::Secret},
+        workstation::copies_of,
     },
     reporter::Reporter,
 };
 
-const KEPT: &str = "Data, archives, backups, logs, the backup key, store credentials, the files from --copy and the nodes' user are kept.";
+const KEPT: &str =
+    "Data, archives, backups, logs, other files from --copy and the nodes' user are kept.";
 
 /// The arguments of `uninstall`.
 #[derive(Debug)]
@@ -55,12 +58,17 @@ impl Removal<'_> {
     ) -> Result<Outcome, Failure> {
         let programs = read_programs(self.options, environment)?;
         let cluster = Box::pin(self.cluster()).await;
+        let secrets = Box::pin(self.secrets(cluster.is_some(), environment)).await;
+        if secrets.is_none() {
+            reporter.warning("no spec was found, so any backup key and store credentials stay on the hosts. To delete them, pass --file");
+        }
+        let secrets = secrets.unwrap_or_default();
         let (mut hosts, mut problems) = (Vec::new(), String::new());
         for host in self.hosts {
             let (user, may_prompt) =
                 (self.options.ssh.clone().unwrap_or_default(), reporter.can_ask());
             let session = Session { user, host: tokens::normal(host)?, may_prompt };
-            match Box::pin(check(&session, &programs, cluster.as_ref())).await {
+            match Box::pin(check(&session, &programs, cluster.as_ref(), &secrets)).await {
                 Ok(checked) => hosts.push((host, checked)),
                 Err(problem) => problems.extend([host, ": ", &problem, "\n"]),
             }
@@ -82,6 +90,12 @@ impl Removal<'_> {
         connect::status(&mut agent).await.ok().filter(|it| it.uuid.is_some() && !it.removed)
     }
 
+    /// The secrets of the selected spec, if there is one.
+    async fn secrets(&self, continues: bool, environment: &Environment) -> Option<Vec<Secret>> {
+        let (spec, _) = connect::spec_or_applied(self.file, self.agent_options).await.ok()?;
+        Some(Secret::all(&spec, copies_of(&spec).ok().as_ref(), continues, &*environment.disk))
+    }
+
     async fn execute(
         &self,
         hosts: &mut [(&String, Checked)],
@@ -96,7 +110,9 @@ impl Removal<'_> {
             return Ok(Outcome::Done);
         }
         if !reporter.assumes_yes() && !reporter.confirm("Uninstall?")? {
-            let text = "no host was changed; pass --yes to uninstall without a prompt";
+            let command = repeated_with(&["--yes"]);
+            let text =
+                format!("no host was changed. To uninstall without a prompt, run:\n  {command}");
             return Err(Failure::new(REFUSED, text));
         }
         for (host, Checked { prober, request, .. }) in hosts {
@@ -116,6 +132,7 @@ async fn check(
     session: &Session,
     programs: &[Programs],
     cluster: Option<&StatusReport>,
+    secrets: &[Secret],
 ) -> Result<Checked, String> {
     let survey = survey(session, Path::new(tokens::PKI_DIR)).await.map_err(|it| it.to_string())?;
     // A member that has lost its state does not know that it is one.
@@ -130,7 +147,9 @@ async fn check(
     };
     let outside_of = cluster.filter(is_settled).and_then(|report| report.uuid.clone());
     let (directory, host) = ((&survey.dir).into(), session.host.clone());
-    let request = UninstallRequest { programs: directory, host, outside_of, is_dry_run: true };
+    let secrets = secrets.to_vec();
+    let request =
+        UninstallRequest { programs: directory, host, outside_of, secrets, is_dry_run: true };
     let manager = &decide::select(&survey, programs)?.manager;
     let prober = Prober::start(session, &survey.dir, Some(manager)).await;
     let mut prober = prober.map_err(|error| error.to_string())?;

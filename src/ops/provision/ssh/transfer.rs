@@ -103,6 +103,9 @@ pub(super) fn read(
         if kind == Kind::BackupKey {
             backup::Keyring::load(disk, local, &[]).map_err(|error| unusable(error.to_string()))?;
         }
+        if kind != Kind::Binary && !is_copy(local) {
+            pki::gitignore::add_in_repository(local);
+        }
         Ok(Upload { path: path.to_owned(), kind, content: Program::new(bytes), stored: None })
     };
     let mut uploads = arguments.iter().map(read).collect::<Result<Vec<Upload>, Failure>>()?;

@@ -88,5 +88,4 @@ pub(crate) const LOGINS_END: &str = "must log in again";
 pub(crate) const WOULD_LOCK_OUT: &str = "no user with the role `root`";
 pub(crate) const RESERVED_HOST: &str = "is reserved for cluster";
 pub(crate) const CAUSE_HIDDEN: &str = "an operator's plan";
-pub(crate) const KEEPS_CONNECTIONS: &str = "keeps open ones";
 pub(crate) const USES_ISSUER: &str = "uses the issuer";

@@ -23,6 +23,9 @@ fn git_adds_only_the_spec_and_doctor_finds_a_tracked_key() -> Result<()> {
     run(
         "! etcd-manager backup verify --from $PWD/none --key-file copy.key --credentials-file s3.env",
     )?;
+    run(
+        "echo hush >login && ! etcd-manager status --endpoints http://127.0.0.1:1 --user u --password-file login",
+    )?;
     let added = run("git add -A && git ls-files")?.out;
     ensure!(added.lines().eq([".gitignore", "cluster.toml"]), "{added}");
     let report =
@@ -117,7 +120,7 @@ fn soak_a_colleague_works_with_the_offline_key_until_the_keys_are_replaced() -> 
     ensure!(revoked.out.lines().count() == 2 && !revoked.err.contains("unrecorded"), "{revoked:?}");
     run(0, &format!("{APPLY} --offline-key offline.key"))?;
     let replace = "sed -i \"s/age1[a-z0-9]*/$(etcd-manager backup keygen new.key)/\" cluster.toml";
-    run(0, &format!("{replace} && {APPLY}"))?;
+    run(0, &format!("{replace} && {APPLY} --yes"))?;
     let stale = ann(0, "etcd-manager pki issue web --for client --offline-key ../new.key")?;
     ensure!(stale.err.contains("git pull"), "{stale:?}");
     run(0, "etcd-manager pki revoke web && etcd-manager pki revoke ann")?;
