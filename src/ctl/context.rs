@@ -224,7 +224,7 @@ fn file(flag: &str, value: Option<&OsString>) -> Result<Option<PathBuf>, Failure
 fn read_password(path: &Path) -> Result<String, Failure> {
     let unusable =
         |cause: &str| Failure::arguments(format!("--password-file {}: {cause}", path.display()));
-    let content = std::fs::read_to_string(path).map_err(|error| unusable(&error.to_string()))?;
+    let content = disk::read_small_text(path).map_err(|error| unusable(&error.to_string()))?;
     match content.trim_end_matches(['\n', '\r']) {
         "" => Err(unusable("the file is empty")),
         password => Ok(password.to_owned()),

@@ -18,6 +18,7 @@ mod purge;
 mod real;
 mod replace;
 pub mod sim;
+mod small;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -42,6 +43,7 @@ pub use replace::{
     CheckedError, copy, read, read_checked, replace, replace_checked, replace_with_spare,
     with_checksum, without_checksum,
 };
+pub use small::{SMALL_BYTES_MAX, read_limited, read_small, read_small_text};
 pub use tree::{copy_tree, is_one_file_system};
 pub use unwritten::open_unwritten;
 

@@ -1,9 +1,6 @@
 //! Reads, parses and validates a spec file, reporting all errors at once.
 
-use std::{
-    io::Read,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
@@ -71,13 +68,9 @@ pub(crate) fn read_file(path: &Path, remedy: &str) -> Result<(PathBuf, String), 
     let source = std::path::absolute(path)
         .and_then(|path| with_real_dir(&path))
         .map_err(|error| refuse(error.to_string()))?;
-    let mut bytes = Vec::new();
-    std::fs::File::open(&source)
-        .and_then(|file| file.take(SPEC_BYTES_MAX + 1).read_to_end(&mut bytes))
+    let bytes = std::fs::File::open(&source)
+        .and_then(|file| disk::read_limited(file, SPEC_BYTES_MAX))
         .map_err(|error| refuse(error.to_string()))?;
-    if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > SPEC_BYTES_MAX {
-        return Err(refuse(format!("the file is larger than {SPEC_BYTES_MAX} bytes")));
-    }
     let text = String::from_utf8(bytes).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
         refuse(format!("not UTF-8 text: invalid byte at offset {at}"))

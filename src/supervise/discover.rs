@@ -306,7 +306,7 @@ fn settings(
     let read = flags::read_arguments_of(etcd, words.get(1..).unwrap_or_default())
         .map_err(|it| SettingsError::Flags { problem: it.text })?;
     if let Some(file) = config_file(&read.given, variables, dir) {
-        let text = fs::read_to_string(&file)
+        let text = disk::read_small_text(&file)
             .map_err(|error| SettingsError::ReadFile { file: file.clone(), error })?;
         let (given, notes) = flags::read_file_of(etcd, &text)
             .map_err(|it| SettingsError::ParseFile { file: file.clone(), problem: it.text })?;

@@ -1,6 +1,6 @@
 //! Reads PEM files.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::pki_types::{
@@ -11,7 +11,7 @@ use rustls::pki_types::{
 use crate::error::TlsError;
 
 pub(crate) fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(file).map_err(|source| TlsError::Unreadable { file: file.to_owned(), source })
+    disk::read_small(file).map_err(|source| TlsError::Unreadable { file: file.to_owned(), source })
 }
 
 /// Reads all certificates in a file. Fails if there are none.
@@ -63,7 +63,7 @@ pub(crate) fn revocations(file: &Path) -> Result<Vec<u8>, TlsError> {
 /// Permission bits of a file.
 pub(crate) fn mode(file: &Path) -> Result<u32, TlsError> {
     use std::os::unix::fs::PermissionsExt;
-    let found = fs::metadata(file)
+    let found = std::fs::metadata(file)
         .map_err(|source| TlsError::Unreadable { file: file.to_owned(), source })?;
     Ok(found.permissions().mode() & 0o777)
 }

@@ -159,7 +159,7 @@ impl Store {
         let name = format!("{id}{ending}");
         let path = self.dir.join(&name);
         let describe = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
-        match if_found(self.read_file(&name)) {
+        match if_found(self.read_small_file(&name)) {
             Err(error) if StoreError::caused(&error) => Err(error),
             Err(error) => Ok(Some(Err(describe(&error)))),
             Ok(framed) => Ok(framed.map(|framed| {

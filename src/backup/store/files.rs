@@ -78,6 +78,15 @@ impl Store {
         }
     }
 
+    /// Like [`Self::read_file`], for a document.
+    pub(super) fn read_small_file(&self, name: &str) -> io::Result<Vec<u8>> {
+        // A stream would take a second request, and the bucket limits a response itself.
+        if self.bucket.is_some() && self.downloads.is_none() {
+            return self.read_directly(name);
+        }
+        disk::read_limited(self.reader(name)?, disk::SMALL_BYTES_MAX)
+    }
+
     pub(super) fn read_directly(&self, name: &str) -> io::Result<Vec<u8>> {
         if self.remote.is_some() {
             return read_all(self.direct_reader(name)?);

@@ -4,7 +4,7 @@
 //! allowed only if the settings enable it, because a forgotten key would otherwise look like an
 //! unreachable store.
 
-use std::{fs, str::FromStr, sync::Arc, time::Duration};
+use std::{str::FromStr, sync::Arc, time::Duration};
 
 use object_store::{
     Certificate, ClientOptions, RetryConfig,
@@ -120,7 +120,7 @@ fn is_external_account(setting: &Setting) -> bool {
     let text = match setting.name.parse::<Google>() {
         Ok(Google::ServiceAccountKey) => setting.value.clone(),
         Ok(Google::ServiceAccount | Google::ApplicationCredentials) => {
-            fs::read_to_string(&setting.value).unwrap_or_default()
+            disk::read_small_text(&setting.value).unwrap_or_default()
         }
         _ => return false,
     };
@@ -189,7 +189,7 @@ fn options(credentials: &Credentials) -> Result<ClientOptions, ConfigError> {
         };
         let endpoints = ["endpoint_url", "endpoint_url_s3", "storage_endpoint", "base_url"];
         if name.ends_with(CA_BUNDLE) {
-            let pem = fs::read(value).map_err(|error| {
+            let pem = disk::read_small(value).map_err(|error| {
                 wrong(&format!("cannot read {value}: {error}. Correct the path, or put a file of that name next to the credentials file"))
             })?;
             let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());

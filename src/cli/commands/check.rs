@@ -1,6 +1,6 @@
 //! `check`: validates a spec or an `agent.toml`.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use base::ErrorChain;
 use clap::Args;
@@ -42,7 +42,7 @@ pub(crate) fn run(
 /// Whether the file configures an agent instead of a cluster.
 fn is_agent_file(file: &Path) -> bool {
     // A pipe can be read only once.
-    let text = file.is_file().then(|| fs::read_to_string(file).ok()).flatten();
+    let text = file.is_file().then(|| disk::read_small_text(file).ok()).flatten();
     describes_an_agent(file, &text.unwrap_or_default())
 }
 

@@ -1,7 +1,6 @@
 //! The sudo password of the commands with `--ssh`, from `--sudo-password-file` or the terminal.
 
 use std::{
-    fs,
     io::{self, Read, Write},
     path::{Path, PathBuf},
 };
@@ -47,7 +46,7 @@ pub(crate) fn select(mut matches: &ArgMatches, can_ask: bool) -> Result<(), Fail
 fn read(file: &Path) -> Result<String, Failure> {
     // The path is not shown, in case the password itself was given.
     let unusable = |cause: &str| Failure::new(USAGE, format!("cannot use --{ID}: {cause}"));
-    let text = fs::read_to_string(file).map_err(|error| unusable(&error.to_string()))?;
+    let text = disk::read_small_text(file).map_err(|error| unusable(&error.to_string()))?;
     first_line(&text).ok_or_else(|| unusable("the file's first line is empty"))
 }
 

@@ -111,7 +111,7 @@ fn jwt(options: &BTreeMap<&str, &str>, notes: &mut Vec<String>) -> Result<Jwt, S
     let file = |name: &str| {
         let path = given(name).map(PathBuf::from);
         path.map(|path| {
-            std::fs::read(&path).map_err(|error| format!("{name} {}: {error}", path.display()))
+            disk::read_small(&path).map_err(|error| format!("{name} {}: {error}", path.display()))
         })
         .transpose()
     };

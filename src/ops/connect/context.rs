@@ -73,7 +73,7 @@ impl Context {
     /// Whether `new` describes the same cluster: it shares a host, and a CA unless the earlier CA
     /// file is gone. During a rotation, a file has two CAs.
     fn is_same_cluster(&self, new: &Self) -> bool {
-        let content = |context: &Self| fs::read_to_string(context.cacert.as_ref()?).ok();
+        let content = |context: &Self| disk::read_small_text(context.cacert.as_ref()?).ok();
         let (earlier, later) = (content(self), content(new));
         let later_cas = fingerprints(later.as_deref().unwrap_or_default());
         let shares_ca = |bundle: &str| fingerprints(bundle).iter().any(|it| later_cas.contains(it));
@@ -210,7 +210,7 @@ pub fn load() -> Result<Contexts, Failure> {
 }
 
 pub fn read(path: &Path) -> Result<Contexts, Failure> {
-    let parsed = match fs::read_to_string(path) {
+    let parsed = match disk::read_small_text(path) {
         Ok(text) => Contexts::parse(&text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Contexts::EMPTY),
         Err(error) => Err(error.to_string()),

@@ -1,4 +1,4 @@
-//! Finds out from a log of any length how etcd's last run went. Every phrase is searched anywhere in
+//! Finds out from a log how etcd's last run went. Every phrase is searched anywhere in
 //! a line, so the prefixes of journals and container runtimes need no parsing.
 
 use std::{
@@ -12,7 +12,10 @@ use super::{
 };
 
 /// The rest of a longer line is read as further lines.
-const LINE_BYTES_MAX: u64 = 64 << 10;
+const PIECE_BYTES_MAX: u64 = 64 << 10;
+/// Input with a longer line is not a log.
+const LINE_BYTES_MAX: u64 = 16 << 20;
+const LOG_BYTES_MAX: u64 = 1 << 30;
 const QUOTE_CHARS_MAX: usize = 400;
 
 const STARTS: [&str; 3] = ["etcd version: ", "\"msg\":\"running: ", "starting an etcd"];
@@ -104,12 +107,28 @@ pub struct Log {
 
 impl Log {
     /// # Errors
-    /// The input cannot be read.
-    pub fn read(mut input: impl BufRead) -> io::Result<Self> {
-        let (mut log, mut bytes) = (Self::default(), Vec::new());
-        while input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)? > 0 {
+    /// The input cannot be read. `FileTooLarge` if it, or one of its lines, exceeds the limit.
+    pub fn read(input: impl BufRead) -> io::Result<Self> {
+        Self::read_within(input, LINE_BYTES_MAX, LOG_BYTES_MAX)
+    }
+
+    fn read_within(mut input: impl BufRead, line_max: u64, total_max: u64) -> io::Result<Self> {
+        let (mut log, mut bytes, mut line, mut total) = (Self::default(), Vec::new(), 0, 0);
+        while input.by_ref().take(PIECE_BYTES_MAX).read_until(b'\n', &mut bytes)? > 0 {
+            (line, total) = (line + bytes.len() as u64, total + bytes.len() as u64);
+            if line > line_max || total > total_max {
+                let (subject, limit) =
+                    if line > line_max { ("a line", line_max) } else { ("it", total_max) };
+                let text = format!(
+                    "{subject} is longer than {}. Pipe the end of the log from `tail -c 10M` into `etcd-manager doctor --log -`",
+                    base::shown_bytes(limit)
+                );
+                return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
+            }
             log.add(&plain(&String::from_utf8_lossy(&bytes)));
-            log.lines += u64::from(bytes.ends_with(b"\n"));
+            if bytes.ends_with(b"\n") {
+                (log.lines, line) = (log.lines + 1, 0);
+            }
             bytes.clear();
         }
         Ok(log)
@@ -316,6 +335,19 @@ mod tests {
         assert_eq!(began(&[node, SERVES, stop, node, "starting local member", SERVES]), Some(5));
         assert_eq!(began(&[node, SERVES, node, "restarting local member"]), None);
         assert_eq!(began(&[node, "starting local member", SERVES]), None);
+    }
+
+    #[test]
+    fn endless_input_is_refused() {
+        for byte in [0, b'\n'] {
+            let endless = io::BufReader::new(io::repeat(byte));
+            let error = Log::read_within(endless, 10, 100).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+        }
+        assert_eq!(
+            Log::read_within("123456789\n".repeat(10).as_bytes(), 10, 100).unwrap().lines,
+            10
+        );
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl Found {
     }
 
     fn read(&mut self, file: &Path) -> Option<String> {
-        let text = fs::read_to_string(file);
+        let text = disk::read_small_text(file);
         if text.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied) {
             self.denied.push(file.display().to_string());
         }
