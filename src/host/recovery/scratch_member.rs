@@ -49,6 +49,8 @@ const HASH_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A placeholder that is never dialled, because the member has no peers.
 const PEER_URL: &str = "http://127.0.0.1:1";
+/// With port 0, `etcd-node` opens no peer port.
+const NO_PEER_PORT: &str = "--listen-peer-urls=http://127.0.0.1:0";
 const NAME: &str = "--name=verify";
 pub(crate) const DISCARD_V2_KEYS: &str = "--discard-v2-keys";
 const KEY: &[u8] = b"etcd-manager/recovery";
@@ -236,7 +238,7 @@ impl ScratchMember {
         serve.extend([
             format!("--data-dir={}", self.data_dir.display()),
             format!("--listen-client-urls=unix://{}", self.socket.display()),
-            "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
+            NO_PEER_PORT.to_owned(),
             "--unsafe-no-fsync".to_owned(),
         ]);
         child::spawn_tool(&self.program, &serve, &self.log)

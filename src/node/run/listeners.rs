@@ -70,8 +70,11 @@ impl Listeners {
             let distinct = urls.iter().filter(|url| !has_twin(url, "http:", "https:"));
             distinct.map(port).collect::<Result<Vec<_>, ListenError>>()
         };
+        // No peer could find an arbitrary port, so it would only expose the member. Test restores
+        // rely on this.
+        let is_findable = |url: &&String| !url.ends_with(":0");
         Ok(Self {
-            peer: listen.peer.iter().map(peer).collect::<Result<_, _>>()?,
+            peer: listen.peer.iter().filter(is_findable).map(peer).collect::<Result<_, _>>()?,
             client: bind("listen-client-urls", &listen.client, &tls.client)?,
             client_http: bind("listen-client-http-urls", &listen.client_http, &tls.client)?,
             metrics: bind("listen-metrics-urls", &listen.metrics, &tls.metrics)?,
@@ -128,6 +131,12 @@ mod tests {
             metrics: Vec::new(),
             reuse_port: false,
         }
+    }
+
+    #[tokio::test]
+    async fn a_peer_url_with_port_zero_opens_no_port() {
+        let bound = Listeners::bind(&listen("http://localhost:0"), &Tls::default()).unwrap();
+        assert_eq!((bound.peer.len(), bound.client.len()), (0, 1));
     }
 
     #[tokio::test]

@@ -70,7 +70,7 @@ impl Server {
         if let ServerKind::Stock(_) = self.kind {
             flags.push("--listen-peer-urls=unix://localhost:2".to_owned());
         } else {
-            flags.push("--listen-peer-urls=http://127.0.0.1:0".to_owned());
+            flags.push(super::NO_PEER_PORT.to_owned());
             flags.push("--unsafe-no-fsync".to_owned());
             flags.extend(self.restore_flag());
         }
