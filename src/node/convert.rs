@@ -21,7 +21,8 @@ Usage:
 
   etcd-node convert --data-dir DIR [--wal-dir DIR] [--all-members-stopped] [--quota-backend-bytes BYTES]
     Convert the data directory of a stopped etcd 3.3 to 3.7 for etcd-node, in place, without starting the member.
-    Starting etcd-node on the directory does the same. The original database is kept as member/archive/db.
+    Starting etcd-node does the same, unless the cluster is older than 3.5 and would have no way back.
+    The original database is kept as member/archive/db.
 
   --data-dir DIR
     The member's data directory.

@@ -1,20 +1,15 @@
 //! Converts the data directory of a stock etcd before the member restarts from it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use base::versions::Release;
 use datadir::{
     Layout,
     convert::{ConvertError, Locked, Owner},
 };
-use peer::fetch::Fetcher;
-use state::Member;
 
 use super::{StartupError, Surroundings, restart::check_membership, v2_data};
 use crate::{config::Config, convert::V2_NOT_SERVED, managed::Managed};
-
-/// Time limit for fetching a version from one peer URL.
-const VERSION_LIMIT: Duration = Duration::from_secs(3);
 
 /// Hands the directory to `etcd-node`. After an error, stock etcd can still start on it.
 pub(super) async fn convert(
@@ -46,9 +41,11 @@ pub(super) async fn convert(
     staged.check_quota(config.settings.quota_backend_bytes).map_err(failed)?;
     let version = check_membership(config, &staged.membership, member)?;
     v2_data::check(config, version, &staged.membership, || staged.v2_content())?;
-    // A forced cluster has no other members.
-    if !config.cluster.is_forced {
-        require_stopped(&around.fetcher, &staged.must_be_stopped()).await.map_err(failed)?;
+    if let Some(release) = staged.membership.cluster_release().filter(|it| *it < Release::V3_5) {
+        let command = convert_command(layout, !staged.must_be_stopped().is_empty());
+        return Err(failed(ConvertError::Version(format!(
+            "its cluster has version {release}, and cannot return to it once every member runs etcd-node. To accept that, take a backup, {command}, and start again"
+        ))));
     }
     if staged.has_v2_content() && !config.settings.enable_v2 {
         tracing::warn!("{V2_NOT_SERVED}");
@@ -71,19 +68,13 @@ async fn blocking<T: Send + 'static>(step: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-/// Fails if one of the members responds as etcd 3.3.
-async fn require_stopped(fetcher: &Fetcher, members: &[Member]) -> Result<(), ConvertError> {
-    let urls = members.iter().flat_map(|member| &member.peer_urls);
-    let running = futures::future::join_all(urls.map(|url| async move {
-        let answer = fetcher.version(url, VERSION_LIMIT).await.ok()?;
-        (Release::parse(&answer.server)? <= Release::V3_3).then_some(url.as_str())
-    }));
-    let running: Vec<&str> = running.await.into_iter().flatten().collect();
-    if running.is_empty() {
-        return Ok(());
+/// Advises the offline conversion.
+fn convert_command(layout: &Layout, has_peers_of_3_3: bool) -> String {
+    let [dir, wal] = [&layout.data, &layout.wal].map(|it| base::shell::word(&it.to_string_lossy()));
+    let command = format!("etcd-node convert --data-dir {dir} --wal-dir {wal}");
+    if has_peers_of_3_3 {
+        format!("stop ALL members, run `{command} --all-members-stopped`")
+    } else {
+        format!("run `{command}`")
     }
-    Err(ConvertError::Version(format!(
-        "etcd 3.3 is still running at {}, and etcd-node cannot run alongside it. Stop all members before you start the first etcd-node, or upgrade the cluster to 3.4 first",
-        running.join(", ")
-    )))
 }

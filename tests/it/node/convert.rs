@@ -106,6 +106,13 @@ fn database(node: &Node) -> PathBuf {
 
 /// Starts a stopped node as another program, and waits until it serves.
 async fn start_as(cluster: &mut Cluster, index: usize, kind: Kind) -> Result<()> {
+    let node = &cluster.nodes[index];
+    if kind == Kind::Ours && matches!(node.kind, Kind::Real33 | Kind::Real34) {
+        // `etcdctl backup` of 3.3 leaves the previous member in the list.
+        let more: &[&str] =
+            if node.kind == Kind::Real33 { &["--all-members-stopped"] } else { &[] };
+        exits(0, &offline(node, "convert", more)?);
+    }
     cluster.nodes[index].kind = kind;
     cluster.nodes[index].start()?;
     cluster.ready().await
@@ -132,6 +139,9 @@ async fn there_and_back(from: Kind, back: Kind, version: &str) -> Result<()> {
     exits(3, &offline(&cluster.nodes[0], "convert", &[])?);
     cluster.nodes[0].kill();
     let original = fs::read(database(&cluster.nodes[0]))?;
+    if from != back {
+        ensure!(refused_start(&mut cluster.nodes[0])?.contains("`etcd-node convert --data-dir "));
+    }
 
     start_as(&mut cluster, 0, Kind::Ours).await?;
     let node = &mut cluster.nodes[0];

@@ -27,10 +27,6 @@ pub(crate) const NOT_MEMBER_DIRECTORY: &str = "not a member's data directory";
 pub(crate) const NOT_DATA_DIRECTORY: &str = "is not a data directory";
 pub(crate) const USE_DATA_DIRECTORY: &str = "use the data directory itself";
 
-pub(crate) fn old_member_runs_at(url: impl Display) -> String {
-    format!("etcd 3.3 is still running at {url},")
-}
-
 pub(crate) fn restore_is_for(id: impl Display) -> String {
     format!("belongs to cluster {id}")
 }

@@ -12,7 +12,7 @@ use crate::harness::{
     ctl,
     grow::MemberKind,
     oracle::{Kind, Version},
-    phrases, wait,
+    wait,
 };
 
 /// Writes through the first `voters` nodes, and compares their hashes.
@@ -79,13 +79,12 @@ async fn a_3_3_cluster_is_converted_only_with_all_members_stopped() -> Result<()
     let mut cluster = Cluster::start(Kind::Real33, 3, &[]).await?;
     fill(&cluster.nodes[0]).await?;
     let before = visible(&cluster.nodes[0]).await?;
-    let running = cluster.nodes[2].peer_url();
     cluster.nodes[1].kill();
     let node = &mut cluster.nodes[0];
     node.kill();
     let original = fs::read(database(node))?;
     let log = refused_start(node)?;
-    ensure!(log.contains(&phrases::node::old_member_runs_at(&running)), "{log}");
+    ensure!(log.contains("--all-members-stopped"), "{log}");
     exits(6, &offline(node, "convert", &[])?);
     ensure!(fs::read(database(node))? == original, "the database changed");
 
@@ -97,6 +96,7 @@ async fn a_3_3_cluster_is_converted_only_with_all_members_stopped() -> Result<()
 
     cluster.nodes.iter_mut().for_each(Node::kill);
     for node in &mut cluster.nodes {
+        exits(0, &offline(node, "convert", &["--all-members-stopped"])?);
         node.kind = Kind::Ours;
         node.start()?;
     }
@@ -135,6 +135,7 @@ async fn the_auth_revision_of_a_3_3_member_does_not_change() -> Result<()> {
     })?;
     let stored = stored.context("an auth revision")?;
 
+    exits(0, &offline(node, "convert", &[])?);
     node.kind = Kind::Ours;
     node.start()?;
     await_cluster_version(node, "3.5").await?;

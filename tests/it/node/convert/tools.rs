@@ -36,6 +36,9 @@ async fn a_directory_from_snapshot_restore_is_served_and_can_be_exported() -> Re
         let command = vec!["snapshot".to_owned(), "restore".to_owned(), file];
         let arguments = [command, flags(&new.nodes[0], &new.nodes[0].data_dir())].concat();
         exits(0, &run(oracle::tool(tool.0, tool.1)?, &arguments)?);
+        if kind == Kind::Real33 {
+            exits(0, &offline(&new.nodes[0], "convert", &[])?);
+        }
         start_as(&mut new, 0, Kind::Ours).await?;
         let node = &mut new.nodes[0];
         let after = visible(node).await?;
