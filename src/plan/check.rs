@@ -44,6 +44,7 @@ const RULES: &[fn(&CheckInput<'_>) -> Vec<Note>] = &[
     r17_a_lost_disk_is_not_started,
     r17_a_node_starts_where_its_data_is,
     versions::a_new_program_is_known_before_it_is_started,
+    versions::no_new_cluster_on_an_unsound_version,
     versions::one_minor_version_at_a_time,
     versions::no_program_older_than_the_cluster,
     versions::no_program_starts_on_the_other_format,

@@ -9,6 +9,7 @@ use crate::{
     assessment::other_format,
     check::{CheckInput, conversions},
     downgrade,
+    known_faults::is_unsound,
     observation::{DataDir, Fact, NodeObservation, Process},
     release::note,
 };
@@ -38,6 +39,22 @@ pub(crate) fn a_new_program_is_known_before_it_is_started(case: &CheckInput<'_>)
             ))
         })
         .collect()
+}
+
+/// An existing cluster on such a version keeps running, so that it can be upgraded.
+pub(crate) fn no_new_cluster_on_an_unsound_version(case: &CheckInput<'_>) -> Vec<Note> {
+    if !case.actions().any(|action| matches!(action, Action::Bootstrap { .. })) {
+        return Vec::new();
+    }
+    let evaluate = |node: &NodeObservation| {
+        let version = node.program.known().filter(|version| is_unsound(version))?;
+        let text = format!(
+            "cannot form a cluster on etcd {version}, whose members can become inconsistent after a crash"
+        );
+        let remedy = "set `binary` to the latest patch release of etcd 3.5, or remove it for the bundled `etcd-node`, then apply again";
+        Some(refused(Some(&node.name), text, remedy))
+    };
+    case.observation.nodes.iter().filter_map(evaluate).collect()
 }
 
 /// etcd upgrades one minor version at a time.
@@ -209,6 +226,15 @@ mod tests {
         );
         let half_way = fixture(["3.5.1", "3.4.23", "3.4.23"], "3.4.23");
         assert_eq!(refusals(&half_way), Vec::<String>::new(), "the cluster is still of 3.4");
+    }
+
+    #[test]
+    fn no_cluster_is_formed_on_a_version_that_corrupts_itself() {
+        for (version, count) in [("3.4.23", 0), ("3.5.0", 1), ("3.5.2", 1), ("3.5.3", 0)] {
+            let mut fixture = PlanFixture::unformed(3);
+            fixture.observed_mut("n2").program = Fact::Known(version.to_owned());
+            assert_eq!(refusals(&fixture).len(), count, "{version}");
+        }
     }
 
     #[test]
