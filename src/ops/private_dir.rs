@@ -1,7 +1,14 @@
 //! Runs blocking work in a private temporary directory.
 
-use std::{io, path::Path, time::Duration};
+use std::{
+    io,
+    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
 
+use disk::{Disk, DiskLock};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::oneshot,
@@ -9,11 +16,15 @@ use tokio::{
 
 use crate::{environment::Environment, outcome::Failure};
 
+const PREFIX: &str = "etcd-manager-";
+/// The command holds this file's lock while it uses the directory.
+const LOCK: &str = "in-use.lock";
 /// An interrupted command waits this many times for its work to stop.
 const STOP_ROUNDS: u32 = 20;
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The directory holds decrypted data, so it is also removed after a signal.
+/// The directory holds decrypted data, so it is also removed after a signal, even `SIGKILL`. After a
+/// power failure, the next command with the same `parent` removes it.
 pub(crate) async fn run<T: Send + 'static>(
     parent: &Path,
     operation: &str,
@@ -23,7 +34,8 @@ pub(crate) async fn run<T: Send + 'static>(
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut hangup = signal(SignalKind::hangup())?;
-    let dir = parent.join(format!("etcd-manager-{operation}-{}", uuid::Uuid::new_v4().simple()));
+    remove_abandoned(&*environment.disk, parent);
+    let dir = parent.join(format!("{PREFIX}{operation}-{}", uuid::Uuid::new_v4().simple()));
     let dir = environment.disk.create_dir_all(&dir).and_then(|()| dir.canonicalize());
     let dir = dir.map_err(|error| {
         let advice = if parent == std::env::temp_dir() {
@@ -36,6 +48,8 @@ pub(crate) async fn run<T: Send + 'static>(
             parent.display()
         ))
     })?;
+    // Both are only precautions: a file system may lack locks, and a container may lack a shell.
+    let (_lock, _cleaner) = (lock(&*environment.disk, &dir).ok(), Cleaner::start(&dir).ok());
     let (sender, mut finished) = oneshot::channel();
     let (environment, scratch) = (environment.clone(), dir.clone());
     // Unlike a blocking task, a thread does not delay the exit. Its child processes die with it.
@@ -65,7 +79,82 @@ pub(crate) async fn run<T: Send + 'static>(
         .unwrap_or_else(|| Err(Failure::failed(format!("the {operation} was interrupted"))))
 }
 
+/// A process that removes a directory once its standard input closes, as it does when this one dies.
+struct Cleaner(Child);
+
+impl Cleaner {
+    #[expect(clippy::disallowed_methods, reason = "a shell that outlives this process")]
+    fn start(dir: &Path) -> io::Result<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", r#"read -r line; exec rm -rf -- "$0""#]).arg(dir);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        // A signal to the command's process group must not reach it.
+        shell.env_clear().env("PATH", "/usr/bin:/bin").process_group(0).spawn().map(Self)
+    }
+}
+
+impl Drop for Cleaner {
+    fn drop(&mut self) {
+        // This closes its standard input first.
+        drop(self.0.wait());
+    }
+}
+
+/// The file gets its name once it is locked, so that a new directory never appears abandoned.
+fn lock(disk: &dyn Disk, dir: &Path) -> io::Result<Box<dyn DiskLock>> {
+    let file = dir.join(LOCK).with_extension("new");
+    let lock = disk.lock(&file)?;
+    disk.rename(&file, &dir.join(LOCK)).map(|()| lock)
+}
+
+/// Removes this user's directories whose command no longer runs.
+fn remove_abandoned(disk: &dyn Disk, parent: &Path) {
+    let user = nix::unistd::geteuid().as_raw();
+    for item in disk.list(parent).unwrap_or_default() {
+        if item.name.starts_with(PREFIX)
+            && item.path.symlink_metadata().is_ok_and(|it| it.is_dir() && it.uid() == user)
+            && disk.lock_shared(&item.path.join(LOCK)).is_ok()
+        {
+            drop(remove(&item.path));
+        }
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "a test member may still hold its lock")]
 pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     std::fs::remove_dir_all(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::RealDisk;
+
+    use super::*;
+
+    #[test]
+    fn only_abandoned_directories_are_removed() {
+        let parent = tempfile::tempdir().unwrap();
+        let dirs = ["etcd-manager-used", "etcd-manager-left", "etcd-manager-other", "other"]
+            .map(|name| parent.path().join(name));
+        for dir in &dirs {
+            RealDisk.create_dir_all(dir).unwrap();
+        }
+        let _used = lock(&RealDisk, &dirs[0]).unwrap();
+        for dir in [&dirs[1], &dirs[3]] {
+            disk::replace(&RealDisk, &dir.join(LOCK), b"").unwrap();
+        }
+        remove_abandoned(&RealDisk, parent.path());
+        assert_eq!(dirs.map(|it| it.exists()), [true, false, true, true]);
+    }
+
+    #[test]
+    fn the_cleaner_removes_the_directory_when_its_pipe_closes() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("with space");
+        RealDisk.create_dir_all(&dir.join("member")).unwrap();
+        let cleaner = Cleaner::start(&dir).unwrap();
+        assert!(dir.exists());
+        drop(cleaner);
+        assert!(!dir.exists() && parent.path().exists());
+    }
 }

@@ -24,13 +24,13 @@ use crate::{
     group::{AgentGroup, refusal::GroupRefusal},
 };
 
-/// The read-only calls of the operator service. All others need the operator role.
-const READ_ONLY: [&str; 13] = [
+/// The calls that a reader may make. All others need the operator role, even `ReadLogs`, because
+/// stock etcd logs the names of keys.
+const READ_ONLY: [&str; 12] = [
     "Hello",
     "Plan",
     "Spec",
     "Status",
-    "ReadLogs",
     "Events",
     "History",
     "Clients",

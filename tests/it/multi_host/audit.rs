@@ -178,7 +178,7 @@ fn readers_see_no_values(hosts: &Hosts) -> Result<()> {
     ensure!(refused.code == 5 && refused.err.contains("API_PIN"), "{refused:?}");
     run(hosts, "spec --write")?;
 
-    for command in ["pause", "pause", "events --audit", "history /shop/a"] {
+    for command in ["pause", "pause", "events --audit", "history /shop/a", "logs n1"] {
         assert_eq!(as_reader(hosts, &format!("{command} --agent {}", agent(15)))?.code, 5);
     }
     assert_eq!(await_record(hosts, "pause", "denied", "CN=bob")?.len(), 1);

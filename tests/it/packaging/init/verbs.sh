@@ -175,7 +175,11 @@ expect 0 stop
 printf 'DAEMON=/walk/bin/etcd-manager\nDAEMON_ARGS="--config /etc/etcd-manager/agent.toml"\n' >/etc/default/etcd
 expect 6 start
 cp /walk/agent.toml /etc/etcd-manager/agent.toml
+private_log() { [ -n "$(find /var/log/etcd-manager.log -perm 600)" ] || failed "other users can read the log"; }
+private_log
+chmod 644 /var/log/etcd-manager.log
 expect 6 start
+private_log
 grep -qF '`host` is missing' /var/log/etcd-manager.log || failed "the log does not mention the missing host"
 sed -i 's|^# host = .*|host = "127.0.0.1"|; s|^# \(spec\|binaries\|insecure\|data-roots\)|\1|' /etc/etcd-manager/agent.toml
 expect 0 start
