@@ -4,14 +4,14 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use agent::rebuild_check::{self, Missing};
 use backup::{BackupId, Catalog, History, Keyring, RebuildKit};
 use base::{Revision, VerificationLevel};
 use serde::Serialize;
-use spec::Binary;
+use spec::{BackupSpec, Binary};
 use verdict::{NotPassed, Observed};
 
 use crate::{
@@ -30,6 +30,10 @@ use crate::{
 
 /// Agents rewrite the kit daily, so one that is this much older than the data is not maintained.
 const KIT_LAG_MAX: Duration = Duration::from_secs(48 * 60 * 60);
+/// The age limit if the schedule is unknown, as that of a job is. A daily backup meets it.
+const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(26 * 60 * 60);
+/// The lowest limit that follows from a schedule. A backup and its upload take time.
+const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(2 * 60 * 60);
 /// The difference between two clocks that is not reported.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5 * 60);
 
@@ -38,6 +42,7 @@ pub struct DrillRequest {
     pub from: PathBuf,
     pub key_file: Option<PathBuf>,
     pub credentials_file: Option<PathBuf>,
+    /// `None` derives the limit from the schedule in the stored spec.
     pub max_age: Option<Duration>,
     /// Records that the losses before this backup are accepted, which is the drill's only write.
     pub accept_loss: Option<BackupId>,
@@ -161,6 +166,7 @@ fn run(
         ..DrillReport::default()
     };
     let mut manifests = source.backups.catalog.listed_backups().flat_map(|it| &it.manifest);
+    let mut schedule = None;
     // Only agents write a kit.
     if manifests.next().is_some_and(|it| it.unmanaged.is_none()) {
         if key_file.is_none() {
@@ -172,7 +178,10 @@ fn run(
         match source.kit() {
             Ok((kit, unreadable)) => {
                 report.problems.extend(unreadable);
-                check_binaries(&kit, &source, environment, &mut report)?;
+                if let Ok(stored) = spec::parse(kit.spec_source.as_ref(), &kit.spec) {
+                    check_binaries(&stored.spec, &source, environment, &mut report)?;
+                    schedule = stored.spec.backup;
+                }
                 report.kit = Some(check_kit(&kit, source.store.keyring(), &mut report));
             }
             Err(error) => report.problems.push(error.to_string()),
@@ -182,7 +191,9 @@ fn run(
         Ok(restored) => {
             let kit_ms = report.kit.as_ref().map(|kit| kit.written_ms);
             let now_ms = base::unix_ms(environment.clock.wall());
-            report.problems.extend(age_problems(restored.at_ms, kit_ms, *max_age, now_ms));
+            let limit =
+                max_age.unwrap_or_else(|| default_max_age(schedule.as_ref(), restored.at_ms));
+            report.problems.extend(age_problems(restored.at_ms, kit_ms, limit, now_ms));
             check_included(&source.backups.catalog, restored.backup, &mut report);
             report.restored = Some(restored);
         }
@@ -197,14 +208,13 @@ fn run(
 
 /// Verifies the stored stock etcd against the `binaries.sum` of the working directory.
 fn check_binaries(
-    kit: &RebuildKit,
+    stored: &spec::ClusterSpec,
     source: &RebuildSource,
     environment: &Environment,
     report: &mut DrillReport,
 ) -> Result<(), Failure> {
-    let Ok(stored) = spec::parse(kit.spec_source.as_ref(), &kit.spec) else { return Ok(()) };
     let digests = Digests::beside(digests::FILE.as_ref(), &*environment.disk)?;
-    for gap in binaries::gaps(&stored.spec, &source.store, &digests) {
+    for gap in binaries::gaps(stored, &source.store, &digests) {
         match gap {
             Gap::NotStored { .. } => report.problems.push(gap.to_string()),
             Gap::NoDigest { .. } => report.warnings.push(gap.to_string()),
@@ -366,26 +376,30 @@ fn member_failure(error: &io::Error, scratch: &Path, environment: &Environment) 
     Failure::failed(format!("the test restore failed: {error}{}", last.unwrap_or_default()))
 }
 
+/// The time from the restored state until the second scheduled backup after it.
+fn default_max_age(schedule: Option<&BackupSpec>, state_ms: u64) -> Duration {
+    let Some(schedule) = schedule else { return UNSCHEDULED_AGE_MAX };
+    let taken = UNIX_EPOCH + Duration::from_millis(state_ms);
+    let overdue = schedule.next_after(schedule.next_after(taken));
+    overdue.duration_since(taken).unwrap_or_default().max(SCHEDULED_AGE_MIN)
+}
+
 /// Checks the times of the restored state and of the kit.
-fn age_problems(
-    state_ms: u64,
-    kit_ms: Option<u64>,
-    max_age: Option<Duration>,
-    now_ms: u64,
-) -> Vec<String> {
+fn age_problems(state_ms: u64, kit_ms: Option<u64>, max_age: Duration, now_ms: u64) -> Vec<String> {
     let between = |from: u64, to: u64| Duration::from_millis(to.saturating_sub(from));
     let shown = |it: Duration| humantime::format_duration(Duration::from_secs(it.as_secs()));
     let (age, ahead) = (between(state_ms, now_ms), between(now_ms, state_ms));
     let mut problems = Vec::new();
-    if let Some(limit) = max_age.filter(|limit| age > *limit).map(humantime::format_duration) {
+    if age > max_age {
         problems.push(format!(
-            "the data is {} old, which exceeds --max-age {limit}. Check the backups with `etcd-manager status`, or the log of the job that creates them",
-            shown(age)
+            "the data is {} old, which exceeds the limit of {} (--max-age). Check the backups with `etcd-manager status`, or the log of the job that creates them",
+            shown(age),
+            shown(max_age)
         ));
     }
-    if max_age.is_some() && ahead > CLOCK_TOLERANCE {
+    if ahead > CLOCK_TOLERANCE {
         problems.push(format!(
-            "cannot check --max-age: the data is dated {} in the future. Correct the clock of this machine or of the hosts",
+            "cannot check the age of the data: it is dated {} in the future. Correct the clock of this machine or of the hosts",
             shown(ahead)
         ));
     }
@@ -404,14 +418,27 @@ mod tests {
 
     #[test]
     fn old_data_a_stale_kit_and_a_wrong_clock_fail_the_drill() {
-        let problems = |state: u64, kit: u64, limit: Option<u64>| {
+        let problems = |state: u64, kit: u64, limit: u64| {
             let ms = |hours: u64| hours * 3_600_000;
-            let limit = limit.map(|hours| Duration::from_millis(ms(hours)));
-            age_problems(ms(state), Some(ms(kit)), limit, ms(100)).concat()
+            age_problems(ms(state), Some(ms(kit)), Duration::from_millis(ms(limit)), ms(100))
+                .concat()
         };
-        assert_eq!([problems(98, 74, Some(2)), problems(1, 1, None)], ["", ""]);
-        assert!(problems(97, 97, Some(2)).contains("3h old"));
-        assert!(problems(101, 101, Some(2)).contains("1h in the future"));
-        assert!(problems(100, 28, None).contains("3days older"));
+        assert_eq!([problems(98, 74, 2), problems(1, 1, 99)], ["", ""]);
+        assert!(problems(97, 97, 2).contains("3h old"));
+        assert!(problems(101, 101, 2).contains("1h in the future"));
+        assert!(problems(100, 28, 2).contains("3days older"));
+    }
+
+    #[test]
+    fn the_default_age_limit_follows_the_schedule() {
+        let hours = |every: &str| {
+            let text = format!(
+                "[cluster]\nname = 'c'\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n[backup]\nto = 'b'\nevery = '{every}'"
+            );
+            let stored = spec::parse("/srv/cluster.toml".as_ref(), &text).unwrap().spec;
+            default_max_age(stored.backup.as_ref(), 0).as_secs() / 3600
+        };
+        assert_eq!(["5m", "1h", "3h"].map(hours), [2, 2, 6]);
+        assert_eq!(default_max_age(None, 0), UNSCHEDULED_AGE_MAX);
     }
 }

@@ -3,6 +3,7 @@
 mod agreement;
 pub(crate) mod answer;
 pub(crate) mod reader;
+pub(crate) mod v2_listing;
 pub(crate) mod view;
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
@@ -158,7 +159,7 @@ impl EndpointOptions {
         }
         if let Some((_, Password::File(file))) = &self.login
             && file.is_file()
-            && std::fs::read_to_string(file)
+            && disk::read_small_text(file)
                 .is_ok_and(|it| it.trim_end_matches(['\n', '\r']) != it.trim())
         {
             text.push_str("\nThe password file starts or ends with white space, which counts as part of the password");
@@ -205,7 +206,7 @@ impl EndpointOptions {
             Password::Text(text) => text.clone(),
             Password::File(file) => {
                 // The file may be a pipe.
-                let content = std::fs::read(file).map_err(|error| {
+                let content = disk::read_small(file).map_err(|error| {
                     Failure::new(USAGE, format!("cannot read {prefix}password-file: {error}"))
                 })?;
                 String::from_utf8_lossy(&content).trim_end_matches(['\n', '\r']).to_owned()

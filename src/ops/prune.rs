@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 use backup::{Directory, FileId, ListedLocation, evaluate, expiring, rules_for};
 use spec::{BackupSpec, ClusterSpec};
-use tonic::{Code, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{
-    ListBackupsRequest, PruneBackupsRequest, StoreListing, agent_client::AgentClient,
+    ListBackupsRequest, PruneBackupsRequest, PruneBackupsResponse, StoreListing,
+    agent_client::AgentClient,
 };
 
 use crate::{
@@ -142,24 +143,12 @@ impl<'a> Pruning<'a> {
     /// Has the agents prune. If none can, prunes from this process.
     pub async fn run(mut self, reporter: &mut dyn Reporter) -> Result<Outcome, Failure> {
         if let Some(agent) = &mut self.agent {
-            match agent.prune_backups(PruneBackupsRequest {}).await {
-                Err(status) if status.code() == Code::Unimplemented => reporter.note(
-                    "the agent runs an older build, so only this machine's directories and the object stores are pruned. The other hosts prune after each backup",
-                ),
-                answer => {
-                    let answer = answer?.into_inner();
-                    answer.lines.iter().for_each(|line| reporter.line(line));
-                    answer.warnings.iter().for_each(|warning| reporter.warning(warning));
-                    if !answer.covers_stores && !self.rules.stores.is_empty() {
-                        reporter.warning("the object stores were not pruned, because the leader agent did not take part. It prunes them after each backup");
-                    }
-                    return outcome(&answer.errors);
-                }
-            }
+            let answer = agent.prune_backups(PruneBackupsRequest {}).await?.into_inner();
+            answer.lines.iter().for_each(|line| reporter.line(line));
+            return outcome(&omissions(answer, !self.rules.stores.is_empty()));
         }
-        let (agent, environment) = (self.agent.clone(), self.environment);
         let audited =
-            Audited::start(agent, "backup-prune", String::new(), environment, reporter).await;
+            Audited::start(None, "backup-prune", String::new(), self.environment, reporter).await;
         let result = Box::pin(self.prune_here(reporter)).await;
         audited.end(audit::exit_status(&result), "", reporter).await;
         result
@@ -223,6 +212,14 @@ impl<'a> Pruning<'a> {
     }
 }
 
+/// Everything that the agents have not pruned.
+fn omissions(answer: PruneBackupsResponse, has_stores: bool) -> Vec<String> {
+    let stores = (has_stores && !answer.covers_stores).then(|| {
+        "only the leader agent prunes the object stores, and it did not take part".to_owned()
+    });
+    answer.errors.into_iter().chain(answer.warnings).chain(stores).collect()
+}
+
 fn outcome(errors: &[String]) -> Result<Outcome, Failure> {
     if errors.is_empty() {
         return Ok(Outcome::Done);
@@ -231,4 +228,21 @@ fn outcome(errors: &[String]) -> Result<Outcome, Failure> {
     Err(Failure::failed(format!(
         "not everything was pruned: {errors}. Fix the cause, then run the command again"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_host_or_store_fails_the_command() {
+        let passes = |skipped: &[&str], covers_stores, has_stores| {
+            let warnings = skipped.iter().map(ToString::to_string).collect();
+            let answer = PruneBackupsResponse { warnings, covers_stores, ..Default::default() };
+            outcome(&omissions(answer, has_stores)).is_ok()
+        };
+        assert!(passes(&[], true, true) && passes(&[], false, false));
+        assert!(!passes(&["host b"], true, true));
+        assert!(!passes(&[], false, true));
+    }
 }

@@ -7,7 +7,7 @@ use control::BackupRecord;
 use futures::future::join_all;
 use spec::BackupSpec;
 use tokio::sync::oneshot;
-use tonic::{Code, Status};
+use tonic::Status;
 use wire::agentpb::{PruneBackupsRequest, PruneBackupsResponse};
 
 use super::{
@@ -140,9 +140,6 @@ pub(crate) async fn prune_on_request(
                 report.errors.extend(other.errors);
                 report.covers_stores |= other.covers_stores;
             }
-            Err(status) if status.code() == Code::Unimplemented => report.warnings.push(format!(
-                "host {host} runs an older build, which prunes only after each backup"
-            )),
             Err(status) => report
                 .warnings
                 .push(format!("host {host} was not pruned: {}", catalog::describe(&status))),

@@ -129,7 +129,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "backup setup s3://backups/etcd --credentials-file store.env --ssh root"),
     ("backup create", "Back up before a risky change", "backup create"),
     ("backup create", "Back up an etcd that is not managed",
-        "backup create --endpoints http://10.0.0.1:2379 --cluster --to backups"),
+        "backup create --endpoints http://10.0.0.1:2379 --to backups --key-file backup.key"),
     ("backup list", "List the backups in the spec's destinations", "backup list"),
     ("backup list", "Read and check every file in an object store",
         "backup list --from s3://backups/etcd --read-data"),

@@ -115,6 +115,7 @@ fn endpoints_exclude_the_agents_and_change_the_tls_rules() {
         ("backup create --to d", false),
         ("backup create --to d --file f", false),
         ("backup create --endpoints a:1 --to d --keep-last 1", true),
+        ("backup create --endpoints a:1 --to d --no-encryption --key-file k", false),
         ("backup create --endpoints a:1 --to d --keep-last 0", false),
         ("backup create --endpoints a:1 --to d --name ../x", false),
     ] {

@@ -1,21 +1,21 @@
 //! A client for one member that has no call that changes the cluster. It also lacks `AuthStatus`,
 //! whose log entry etcd 3.4 cannot apply.
 
-use std::{path::PathBuf, time::Duration};
+use std::{io, path::PathBuf, time::Duration};
 
 use agent::{
     doctor::metrics::Metrics,
     member_snapshot::{Outvoted, Reception, SnapshotError, describe},
 };
 use backup::{Content, Manifest, SnapshotFacts};
-use base::MemberId;
+use base::{MemberId, v2::V2Keys};
 use client::{Client, ClientError, Confirmation, HEALTH_KEY, HashPoll, Member, MemberStatus};
 use host::Counters;
 use tls::{Certificate, ClientTls};
 use tokio::time::timeout;
 use tonic::transport::Uri;
 
-use super::{EndpointOptions, Endpoints};
+use super::{EndpointOptions, Endpoints, v2_listing};
 use crate::environment::Environment;
 
 /// The timeout of a call that does not read the database.
@@ -101,6 +101,18 @@ impl MemberReader {
 
     pub(crate) async fn serves_v2(&self) -> bool {
         matches!(self.page("/v2/stats/self").await, Some((200 | 401, _)))
+    }
+
+    /// Lists the keys of API v2, except hidden ones. `None` if the member does not serve that API.
+    pub(crate) async fn v2_keys(&self) -> io::Result<Option<V2Keys>> {
+        match client::page(&self.url, v2_listing::PATH, self.page_tls.as_ref()).await? {
+            (200, body) => v2_listing::parse(&body)
+                .map(Some)
+                .ok_or_else(|| io::Error::other("the response cannot be parsed")),
+            (404, _) => Ok(None),
+            (401 | 403, _) => Err(io::Error::other("API v2 requires a login")),
+            (status, _) => Err(io::Error::other(format!("HTTP status {status}"))),
+        }
     }
 
     async fn page(&self, path: &str) -> Option<(u16, String)> {

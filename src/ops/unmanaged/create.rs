@@ -15,16 +15,18 @@ use super::{
     destination::{Destination, WriterState},
     epoch::Earlier,
     service::Runner,
-    snapshot::{Taken, take},
+    snapshot::{Omissions, Taken, take},
 };
 use crate::{
     catalog::{included::Files, loss},
     drill,
     endpoints::EndpointOptions,
     environment::Environment,
-    outcome::{Failure, USAGE},
+    outcome::{Failure, REFUSED, USAGE},
     private_dir,
 };
+
+const KUBERNETES: &str = "it holds the data of Kubernetes, including its Secrets";
 
 #[derive(Debug)]
 pub struct CreateRequest {
@@ -40,10 +42,15 @@ pub struct CreateRequest {
     pub key_file: Option<PathBuf>,
     /// Public keys.
     pub recipients: Vec<String>,
+    /// Whether a backup may be stored without a key, wherever it goes and whatever it holds.
+    pub no_encryption: bool,
+    pub omissions: Omissions,
     pub include: Vec<PathBuf>,
     pub credentials_file: Option<PathBuf>,
     /// `None` prunes nothing.
     pub keep: Option<Retention>,
+    /// The command for a shell, which a refusal repeats.
+    pub command_line: String,
 }
 
 /// A stored backup, as `--output json` prints it.
@@ -53,6 +60,8 @@ pub struct Created {
     pub location: String,
     /// `None` only for an untested backup.
     pub keys: Option<u64>,
+    /// The keys and directories of API v2.
+    pub v2_keys: u64,
     pub included_files: usize,
     pub bytes: u64,
     pub encrypted: bool,
@@ -94,11 +103,18 @@ fn run(
     let mut destination =
         Destination::open(writer, to, credentials, keyring.clone(), request.runner, environment)?;
     let earlier = destination.earlier()?;
+    let reason = reason_to_encrypt(destination.store.is_local(), &earlier.manifests);
+    require_key(request, &keyring, reason)?;
 
     let snapshot = scratch.join("snapshot.db");
-    let Taken { draft, mut warnings, problem } = take(&request.endpoints, &snapshot, environment)?;
+    let had_v2_keys = earlier.previous().is_some_and(|it| it.facts.v2.is_some());
+    let Taken { draft, mut warnings, mut problems } =
+        take(&request.endpoints, request.omissions, had_v2_keys, &snapshot, environment)?;
     let mut draft = Manifest { cluster: writer.name.clone(), uuid: writer.uuid.clone(), ..draft };
-    let (mut job, mut problems) = (job_record(request), Vec::from_iter(problem));
+    // The test restore reports a snapshot that cannot be read.
+    let is_kubernetes = SnapshotUse::read(disk, &snapshot).is_ok_and(|it| it.is_kubernetes);
+    require_key(request, &keyring, is_kubernetes.then_some(KUBERNETES))?;
+    let mut job = JobRecord { is_kubernetes, ..job_record(request) };
     let pass = test(&snapshot, &mut draft, &mut job, scratch, environment).map_err(|failure| {
         problems.push(format!("the backup is stored, but could not be tested, so nothing was pruned. `etcd-manager backup export` can return it. The cause: {}", failure.text));
     });
@@ -137,6 +153,7 @@ fn run(
         id,
         location,
         keys: manifest.keys,
+        v2_keys: manifest.facts.v2.map_or(0, |it| it.keys),
         included_files: manifest.included().map_or(0, |it| it.count),
         bytes: manifest.stored.bytes,
         encrypted: !manifest.recipients.is_empty(),
@@ -173,6 +190,35 @@ fn keyring(request: &CreateRequest, disk: &dyn Disk) -> Result<Keyring, Failure>
     Ok(keyring)
 }
 
+/// Why a backup needs a key, as far as that is known without its snapshot.
+fn reason_to_encrypt(is_local: bool, earlier: &[Manifest]) -> Option<&'static str> {
+    if earlier.iter().any(|it| !it.recipients.is_empty()) {
+        Some("earlier backups of this job are encrypted")
+    } else if earlier.first().and_then(Manifest::job).is_some_and(|it| it.is_kubernetes) {
+        Some(KUBERNETES)
+    } else {
+        (!is_local).then_some("it goes to an object store")
+    }
+}
+
+fn require_key(
+    request: &CreateRequest,
+    keyring: &Keyring,
+    reason: Option<&str>,
+) -> Result<(), Failure> {
+    let is_decided = request.no_encryption || !keyring.recipients().is_empty();
+    let Some(reason) = reason.filter(|_| !is_decided) else { return Ok(()) };
+    let command = &request.command_line;
+    let text = format!(
+        "no backup was stored: it needs encryption, because {reason}.\n\
+         Pass a key from `etcd-manager backup keygen FILE`, and keep a copy of it on another machine:\n  \
+         {command} --key-file FILE\n\
+         Or store the backup in clear text:\n  \
+         {command} --no-encryption"
+    );
+    Err(Failure::new(REFUSED, text))
+}
+
 fn job_record(request: &CreateRequest) -> JobRecord {
     let rules = request.keep.iter().flat_map(|it| {
         [
@@ -202,7 +248,6 @@ fn test(
     environment: &Environment,
 ) -> Result<Pass, Failure> {
     let (disk, revision) = (&*environment.disk, draft.id.revision);
-    job.is_kubernetes = SnapshotUse::read(disk, snapshot)?.is_kubernetes;
     let sorting =
         Scratch::new(std::sync::Arc::new(environment.watched_disk()), scratch.to_owned())?;
     job.sample = Some(KeySample::of(LiveKeys::of(disk, snapshot, sorting)?)?);
@@ -250,11 +295,6 @@ fn setup_warnings(
     // A script may remove the directory after each run, so the backup is stored regardless.
     if destination.has_vanished {
         warnings.push(format!("{} has disappeared with this job's earlier backups, and was created again. Check that its disk is mounted", destination.store.dir().display()));
-    }
-    if let Some(Manifest { id, .. }) = earlier.previous().filter(|it| !it.recipients.is_empty())
-        && destination.store.keyring().recipients().is_empty()
-    {
-        warnings.push(format!("this backup is not encrypted, but {id} is. If that is a mistake, delete this backup's files and pass --key-file or --recipient"));
     }
     let recipients = destination.store.keyring().recipients();
     if let Some(Manifest { id, recipients: old, .. }) = earlier.previous()

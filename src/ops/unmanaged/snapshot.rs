@@ -4,9 +4,9 @@ use std::{future::ready, path::Path};
 
 use agent::member_snapshot::SnapshotError;
 use backup::{Content, Manifest, SnapshotFacts, UnmanagedCluster, UsageQuery};
+use base::v2::V2Keys;
 use client::Confirmation;
 use disk::Open;
-use futures::future::join_all;
 use verdict::Source;
 
 use crate::{
@@ -89,33 +89,98 @@ async fn largest_database(view: &ClusterView) -> Option<Database> {
     })
 }
 
+/// The parts of a backup that the operator does without.
+#[derive(Debug, Clone, Copy)]
+pub struct Omissions {
+    /// A second member need not confirm the data.
+    pub confirmation: bool,
+    pub v2_keys: bool,
+}
+
 /// A snapshot for a backup.
 pub(super) struct Taken {
     /// It lacks the epoch and the writer's identity.
     pub(super) draft: Manifest,
     pub(super) warnings: Vec<String>,
-    /// Set if the members' data is in dispute.
-    pub(super) problem: Option<String>,
+    /// Why the snapshot must not displace earlier backups.
+    pub(super) problems: Vec<String>,
 }
 
-/// Writes a snapshot to `path`. Blocks.
+/// Writes a snapshot with the keys of API v2 to `path`. Blocks.
 pub(super) fn take(
     options: &EndpointOptions,
+    omissions: Omissions,
+    had_v2_keys: bool,
     path: &Path,
     environment: &Environment,
 ) -> Result<Taken, Failure> {
     block_on(Box::pin(async {
-        let view = ClusterView::survey(options).await?;
-        let taken =
-            from_any(&view, async |source| take_from(&view, source, path, environment).await);
-        let (taken, mut warnings) = taken.await?;
-        warnings.extend(taken.warnings);
-        if join_all(view.answers.iter().map(|it| it.reader.serves_v2())).await.contains(&true) {
-            warnings
-                .push("the cluster serves API v2, whose keys are not in this backup".to_owned());
+        let view = Box::pin(survey_two_voters(options)).await?;
+        let attempt = async |source: &MemberAnswer| {
+            take_from(&view, source, omissions, path, environment).await
+        };
+        let (mut taken, mut warnings) = from_any(&view, attempt).await?;
+        warnings.append(&mut taken.warnings);
+        if !omissions.v2_keys {
+            let keys = Box::pin(list_v2_keys(&view, had_v2_keys)).await;
+            let added =
+                keys.and_then(|keys| add_v2_keys(&keys, path, &mut taken.draft, environment));
+            taken.problems.extend(added.err().map(|cause| format!(
+                "the backup is stored without the keys of API v2, and nothing was pruned: {cause}. If you do not need those keys, pass --discard-v2-keys"
+            )));
         }
         Ok(Taken { warnings, ..taken })
     }))
+}
+
+/// A confirmation takes two healthy voters. If the given URLs have fewer, the member list supplies
+/// the others, unless they would keep the backup from being taken.
+async fn survey_two_voters(options: &EndpointOptions) -> Result<ClusterView, Failure> {
+    let given = ClusterView::survey(options).await?;
+    let is_enough = given.healthy_voters().count() >= given.voters().count().min(2);
+    if is_enough || options.discovers_members || given.split.is_some() {
+        return Ok(given);
+    }
+    let options = EndpointOptions { discovers_members: true, ..options.clone() };
+    let all = ClusterView::survey(&options).await.ok().filter(|all| {
+        let is_kept =
+            |own: &MemberAnswer| all.answers.iter().any(|it| it.reader.url == own.reader.url);
+        all.healthy_voters().next().is_some()
+            && all.split.as_ref().is_none_or(|it| it.has_majority)
+            && given.answers.iter().all(is_kept)
+    });
+    Ok(all.unwrap_or(given))
+}
+
+/// Asks the healthy voters that serve API v2. After a backup with such keys, a voter that does not
+/// answer is no proof that the API is off.
+async fn list_v2_keys(view: &ClusterView, had_keys: bool) -> Result<V2Keys, String> {
+    let mut causes = Vec::new();
+    for MemberAnswer { reader, .. } in view.healthy_voters() {
+        if had_keys || reader.serves_v2().await {
+            match reader.v2_keys().await {
+                Ok(Some(keys)) => return Ok(keys),
+                Ok(None) => {}
+                Err(error) => causes.push(format!("cannot list them at {}: {error}", reader.url)),
+            }
+        }
+    }
+    if causes.is_empty() { Ok(V2Keys::default()) } else { Err(causes.join("; ")) }
+}
+
+fn add_v2_keys(
+    keys: &V2Keys,
+    path: &Path,
+    draft: &mut Manifest,
+    environment: &Environment,
+) -> Result<(), String> {
+    if !keys.is_empty() {
+        let disk = environment.watched_disk();
+        (draft.facts, draft.snapshot) = backup::set_v2_keys(&disk, path, keys)
+            .and_then(|()| backup::read_snapshot(&disk, path))
+            .map_err(|error| format!("cannot add them to the snapshot in --state-dir: {error}"))?;
+    }
+    Ok(())
 }
 
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
@@ -189,6 +254,7 @@ async fn receive(
 async fn take_from(
     view: &ClusterView,
     source: &MemberAnswer,
+    omissions: Omissions,
     path: &Path,
     environment: &Environment,
 ) -> Result<Taken, Failure> {
@@ -199,41 +265,58 @@ async fn take_from(
         source.reader.describe((&node, source.status.member, at_s), snapshot, poll).await;
     let draft =
         draft.map_err(|outvoted| Failure::failed(format!("{node}: {outvoted}. {DOCTOR}")))?;
-    let (warning, problem) = remarks(&confirmation, &node);
+    let (warning, problem) = remarks(&confirmation, &node, omissions);
     let voters = view.voters().map(|it| (view.name_of(it.id), it.peer_urls.clone())).collect();
     let cluster =
         UnmanagedCluster { id: view.id, version: source.status.version.clone(), voters, job: None };
     let draft = Manifest { unmanaged: Some(Box::new(cluster)), ..draft };
-    Ok(Taken { draft, warnings: Vec::from_iter(warning), problem })
+    Ok(Taken { draft, warnings: Vec::from_iter(warning), problems: Vec::from_iter(problem) })
 }
 
 /// The warning and the problem that follow from the comparison.
 fn remarks(
     Confirmation { source, comparison, .. }: &Confirmation,
     node: &str,
+    omissions: Omissions,
 ) -> (Option<String>, Option<String>) {
     let answers = comparison.lines().join("; ");
     let evidence = format!("at revision {}, {answers}). {DOCTOR}", comparison.revision);
     let outvoted = comparison.verdict.majority().map(|it| it.outvoted.join(", "));
-    let warning = match source {
-        Source::Confirmed(_) => outvoted
-            .filter(|names| !names.is_empty())
-            .map(|names| format!("the data of {names} differs from the majority's ({evidence}")),
-        Source::Unconfirmed if comparison.voters == 0 => Some(
-            "the backup is unconfirmed, and lacks the member list: a grpc-proxy hides the members. Pass their own URLs to --endpoints".to_owned(),
-        ),
-        Source::Unconfirmed if comparison.answers.is_empty() => Some(format!(
-            "the backup is unconfirmed: no second member confirmed the data of {node}. Pass --cluster, or the URLs of two healthy voters"
-        )),
-        Source::Unconfirmed => Some(format!(
-            "the backup is unconfirmed: no second member confirmed the data of {node} ({evidence}"
-        )),
-        Source::Disputed | Source::Outvoted => {
-            let problem = format!(
-                "the backup of {node} is stored as unconfirmed, and nothing was pruned: the members' data differs, and no hash has a majority of the voters ({evidence}, after starting any voter that is down"
-            );
-            return (None, Some(problem));
-        }
+    let unconfirmed = |cause: String| {
+        Some(format!(
+            "the backup of {node} is stored as unconfirmed, and nothing was pruned: {cause}"
+        ))
     };
-    (warning, None)
+    let accept = "or accept such backups with --allow-unconfirmed";
+    match source {
+        Source::Confirmed(_) => {
+            let names = outvoted.filter(|names| !names.is_empty());
+            (
+                names.map(|it| format!("the data of {it} differs from the majority's ({evidence}")),
+                None,
+            )
+        }
+        Source::Unconfirmed if omissions.confirmation => (None, None),
+        Source::Unconfirmed if comparison.voters == 0 => (
+            None,
+            unconfirmed(format!(
+                "a grpc-proxy hides the members. Pass their own URLs to --endpoints, {accept}"
+            )),
+        ),
+        Source::Unconfirmed if comparison.answers.is_empty() => (
+            None,
+            unconfirmed(format!(
+                "no second voter could be asked. Pass the URLs of two healthy voters to --endpoints, {accept}"
+            )),
+        ),
+        Source::Unconfirmed => {
+            (None, unconfirmed(format!("no second member confirmed its data ({evidence}")))
+        }
+        Source::Disputed | Source::Outvoted => (
+            None,
+            unconfirmed(format!(
+                "the members' data differs, and no hash has a majority of the voters ({evidence}, after starting any voter that is down"
+            )),
+        ),
+    }
 }

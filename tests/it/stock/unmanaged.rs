@@ -19,6 +19,7 @@ use crate::harness::{
     http,
     oracle::{self, Kind},
     phrases,
+    ports::Port,
     release::Release,
     safety::{ensure_safety, ensure_safety_eq},
     skip,
@@ -131,9 +132,9 @@ async fn diagnosis_and_backups_call_only_permitted_methods() -> Result<()> {
     permitted.push("HashKV");
     ensure_safety_eq!(calls_except(&cluster, &permitted)?, before);
 
-    let unconfirmed = shell.json(0, "etcd-manager backup create --endpoints $URL --to b")?;
-    ensure_safety!(unconfirmed["verification_level"].is_null(), "{unconfirmed}");
-    let confirmed = shell.json(0, &format!("{CREATE} --to b"))?;
+    // The second voter is found without `--cluster`.
+    let create = "etcd-manager backup create --endpoints $URL --to b";
+    let confirmed = shell.json(0, create)?;
     ensure!(
         confirmed["verification_level"] == "data" && confirmed["pruned"] == json!([]),
         "{confirmed}"
@@ -148,6 +149,20 @@ async fn diagnosis_and_backups_call_only_permitted_methods() -> Result<()> {
     ensure!(
         shell.problems(1)? == json!(["member-unhealthy", "no-redundancy", "authentication-off"])
     );
+
+    // The other voter advertises a URL on which it does not listen.
+    let (node, closed) = (&mut cluster.nodes[1], Port::take()?);
+    node.stop()?;
+    node.set_flag("--advertise-client-urls", &closed.url());
+    node.start()?;
+    let published = format!("etcdctl member list | grep -F {} && {FILL}", closed.url());
+    wait::until_blocking(READY, "the URL is published", || shell.run(0, &published))?;
+    let unconfirmed = shell.json(1, &format!("{create} --job alone --keep-last 1"))?;
+    ensure_safety!(unconfirmed["verification_level"].is_null(), "{unconfirmed}");
+    let again = shell.json(1, &format!("{FILL} >&2; {create} --job alone --keep-last 1"))?;
+    ensure_safety!(again["pruned"] == json!([]), "{again}");
+    let allowed = shell.json(0, &format!("{create} --job alone --allow-unconfirmed"))?;
+    ensure_safety!(allowed["verification_level"].is_null(), "{allowed}");
     Ok(())
 }
 
@@ -238,7 +253,9 @@ async fn keys_return_from_a_backup_a_snapshot_and_an_export() -> Result<()> {
         ensure_safety_eq!(shell.run(0, READ)?, expected);
     }
     shell.run(0, "cp -a b mixed")?;
-    shell.says(0, &format!("{CREATE} --to mixed"), phrases::backup::NO_LONGER_ENCRYPTED)?;
+    let said = shell.says(5, &format!("{CREATE} --to mixed"), "--no-encryption")?;
+    shell.run(0, "diff -r b mixed")?;
+    ensure!(shell.json(0, said.lines().last().context("a command")?)?["encrypted"] == false);
     restore_export(&mut cluster, &shell, "--from b --key-file k", &expected)
 }
 
@@ -417,7 +434,7 @@ async fn a_golden_job_is_exported_and_continued_by_either_build() -> Result<()> 
     shell.variables.insert("RELEASED", released.display().to_string());
     shell.run(0, r#"cp -r "$GOLDEN"/{job,backup.key} .; chmod 600 backup.key"#)?;
     let from = "--from job --offline-key backup.key";
-    shell.run(0, &format!("etcd-manager backup verify {from}"))?;
+    shell.run(0, &format!("etcd-manager backup verify {from} --max-age 100y"))?;
     shell.run(0, &format!("etcd-manager backup export out.db {from}"))?;
     ensure_safety_eq!(shell.run(0, "cat out.db.files/srv/job/config/token")?, "secret\n");
 

@@ -11,17 +11,20 @@ use ops::{
     unmanaged::{
         create::{CreateRequest, Created, create},
         service::Runner,
+        snapshot::Omissions,
     },
 };
 use spec::Retention;
 
 use crate::{
     options::endpoints::{ENDPOINTS, MANAGED_ONLY, UNMANAGED, variable},
+    revisions::command_line,
     ui::Ui,
 };
 
 #[derive(Debug, Args)]
 #[group(requires = ENDPOINTS, conflicts_with_all = MANAGED_ONLY)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(super) struct DestinationArgs {
     /// Store the backup in a subdirectory of this directory or object store (s3://BUCKET/PREFIX)
     #[arg(long, value_name = "DIR|URL", help_heading = UNMANAGED)]
@@ -43,6 +46,16 @@ pub(super) struct DestinationArgs {
     /// Encrypt the backup to this public key, so that this machine needs no private key; can be repeated
     #[arg(long, value_name = "KEY", help_heading = UNMANAGED)]
     recipient: Vec<String>,
+    /// Store the backup in clear text, even in an object store, with the data of Kubernetes, or after
+    /// encrypted backups
+    #[arg(long, conflicts_with_all = ["key_file", "recipient", "include"], help_heading = UNMANAGED)]
+    no_encryption: bool,
+    /// Succeed and prune even if no second voter can confirm the data, as behind a proxy
+    #[arg(long, help_heading = UNMANAGED)]
+    allow_unconfirmed: bool,
+    /// Leave out the keys of API v2
+    #[arg(long, help_heading = UNMANAGED)]
+    discard_v2_keys: bool,
     /// Store this small file or directory with the backup, such as /etc/kubernetes/pki; needs
     /// encryption, and can be repeated
     #[arg(long, value_name = "PATH", help_heading = UNMANAGED)]
@@ -99,6 +112,7 @@ impl DestinationArgs {
         // systemd sets this from the unit's `StateDirectory`.
         let is_service =
             variable("STATE_DIRECTORY").is_some_and(|it| it == "/var/lib/etcd-manager-backup");
+        let words = std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned());
         Ok(CreateRequest {
             endpoints,
             to: self
@@ -111,10 +125,16 @@ impl DestinationArgs {
             job: self.job.clone(),
             runner: if is_service { Runner::PackagedService } else { Runner::Other },
             recipients: self.recipient.clone(),
+            no_encryption: self.no_encryption,
+            omissions: Omissions {
+                confirmation: self.allow_unconfirmed,
+                v2_keys: self.discard_v2_keys,
+            },
             include: self.include.clone(),
             key_file: self.key_file.clone(),
             credentials_file: self.credentials_file.clone(),
             keep: counts.iter().any(Option::is_some).then_some(keep),
+            command_line: command_line(&Vec::from_iter(words)),
         })
     }
 }
@@ -144,8 +164,9 @@ pub(super) async fn run(
 }
 
 fn print(created: &Created, ui: &mut Ui) {
-    let Created { id, location, keys, included_files, .. } = created;
+    let Created { id, location, keys, v2_keys, included_files, .. } = created;
     let keys = keys.map_or_default(|keys| format!("keys: {keys}, "));
+    let v2 = if *v2_keys > 0 { format!("v2 keys: {v2_keys}, ") } else { String::new() };
     let files =
         if *included_files > 0 { format!("files: {included_files}, ") } else { String::new() };
     let encrypted = if created.encrypted { "encrypted" } else { "not encrypted" };
@@ -153,7 +174,10 @@ fn print(created: &Created, ui: &mut Ui) {
         .verification_level
         .map_or_else(|| "not verified".to_owned(), |level| format!("verified (level: {level})"));
     ui.line(&format!("backup {id} created in {location}"));
-    ui.line(&format!("{keys}{files}{}, {encrypted}, {verified}", base::shown_bytes(created.bytes)));
+    ui.line(&format!(
+        "{keys}{v2}{files}{}, {encrypted}, {verified}",
+        base::shown_bytes(created.bytes)
+    ));
     created.pruned.iter().for_each(|id| ui.line(&format!("pruned {id}")));
     created.warnings.iter().for_each(|warning| ui.warning(warning));
 }

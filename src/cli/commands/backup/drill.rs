@@ -28,7 +28,8 @@ pub(crate) struct DrillArgs {
     /// With --from: the object store's credentials; read access is enough
     #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
     credentials_file: Option<PathBuf>,
-    /// With --from: fail if the restored data is older than this
+    /// With --from: fail if the restored data is older than this [default: two backup intervals, and at
+    /// least 2h; 26h for an unmanaged cluster]
     #[arg(long, value_name = "TIME", requires = "from", conflicts_with_all = AGENT_ONLY, value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
     /// With --from: stop reporting the data that an unmanaged cluster lost before this backup; needs write access

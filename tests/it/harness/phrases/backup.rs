@@ -5,7 +5,6 @@ use std::fmt::Display;
 pub(crate) const MAY_HAVE_LOST_DATA: &str = "may have lost data";
 pub(crate) const PADDED_PASSWORD: &str = "ends with white space";
 pub(crate) const CLIENT_EXPIRED: &str = "client certificate expired at";
-pub(crate) const NO_LONGER_ENCRYPTED: &str = "this backup is not encrypted";
 pub(crate) const CREATED: &str = "created: revision";
 pub(crate) const RECEIVING_FROM: &str = "receiving a snapshot from ";
 pub(crate) const REQUESTED: &str = "create a backup";

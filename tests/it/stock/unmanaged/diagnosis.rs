@@ -311,7 +311,8 @@ async fn soak_the_listeners_of_common_installations_are_understood() -> Result<(
         let through = format!("URL={};", port.url());
         shell.says(3, &format!("{through} {CHECK}"), "grpc-proxy")?;
         shell.run(0, &format!("{through} {DOCTOR}; {FILL}"))?;
-        let backup = shell.json(0, &format!("{through} {CREATE} --to b"))?;
+        shell.run(1, &format!("{through} {CREATE} --to b"))?;
+        let backup = shell.json(0, &format!("{through} {CREATE} --to b --allow-unconfirmed"))?;
         ensure_safety!(backup["verification_level"].is_null(), "{backup}");
         shell.run(
             0,

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{CREATE, FILL, READ, Shell, UNDO, restore_export};
 use crate::harness::{
     cluster::{Cluster, READY},
+    http,
     oracle::Kind,
     phrases,
     release::Release,
@@ -59,6 +60,34 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     shell
         .says(0, &format!("etcd-manager backup export 2.db {source}"), "--bump-revision=2000")
         .map(drop)
+}
+
+#[tokio::test]
+async fn a_job_keeps_the_keys_of_api_v2_and_encrypts_kubernetes() -> Result<()> {
+    for kind in [Kind::Real34, Kind::Ours] {
+        let mut cluster = Cluster::start(kind, 1, &["--enable-v2"]).await?;
+        let shell = Shell::new(&cluster)?;
+        let url = cluster.nodes[0].url();
+        for key in ["d/x?value=1", "d-1?value=2&ttl=900"] {
+            ensure!(http::request("PUT", &url, &format!("/v2/keys/{key}"))?.code == 201);
+        }
+        let created = shell.json(0, &format!("{CREATE} --to b"))?;
+        ensure_safety!(
+            created["v2_keys"] == 3 && created["verification_level"] == "data",
+            "{created}"
+        );
+        ensure!(shell.json(0, &format!("{CREATE} --to c --discard-v2-keys"))?["v2_keys"] == 0);
+        shell.run(0, VERIFY)?;
+        restore_export(&mut cluster, &shell, "--from b", "")?;
+        let restored = http::request("GET", &url, "/v2/keys/d/x")?.body;
+        ensure_safety!(restored.contains(r#""value":"1""#), "{restored}");
+
+        shell.run(0, "etcdctl put /registry/namespaces/kube-system x")?;
+        shell.run(5, &format!("{CREATE} --to k"))?;
+        ensure_safety_eq!(shell.run(0, "find k .local -type f -size +1k")?, "");
+        shell.run(0, &format!("{CREATE} --to k --no-encryption"))?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
@@ -132,7 +161,8 @@ async fn soak_a_backup_lands_despite_an_outage_object_lock_or_a_failed_test() ->
     shell.run(0, &format!(r"mkdir .aws; printf '[default]\naws_access_key_id=tester\naws_secret_access_key={SECRET}\n' >.aws/credentials"))?;
     shell
         .run(0, "for n in {1..10}; do head -c 1000000 /dev/urandom | etcdctl put /big/$n; done")?;
-    let create = format!("{CREATE} --to s3://one/b --keep-last 1");
+    shell.run(5, &format!("{CREATE} --to s3://one/b"))?;
+    let create = format!("{CREATE} --to s3://one/b --keep-last 1 --no-encryption");
     s3.fail("checksum")?;
     shell.run(0, &create)?;
 
