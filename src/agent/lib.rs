@@ -66,7 +66,7 @@ pub use accounts::{
 };
 pub use api::service::LOG_VERSION;
 pub use backups::{
-    catalog::{AgentFiles, for_summary, has_unreadable},
+    catalog::{AgentFiles, for_summary},
     damage::suspects,
     notes::{earlier_backups, v2_warning},
     observed, staged_number,

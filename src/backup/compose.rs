@@ -26,7 +26,7 @@ use crate::{
     delta::{Position, is_deletion, revision_of, row_of},
     delta_stream::Item,
     inventory::ListedLocation,
-    leases::{UNKNOWN_TTL, leases_in},
+    leases::{SUBSTITUTE_TTL, UNKNOWN_TTL, leases_in},
     manifest::Manifest,
     packed_delta::PackedDelta,
     snapshot::{COMPACTION, append_digest, bolt_error, damaged},
@@ -362,10 +362,12 @@ impl Changes {
         match bucket {
             b"lease" => {
                 // The later entry wins, so a TTL that any delta knows replaces an unknown one.
-                let unknown = self.leased.values().filter(|it| it.ttl == UNKNOWN_TTL);
-                let leases = unknown.chain(self.leased.values().filter(|it| it.ttl != UNKNOWN_TTL));
+                let recorded = self.leased.values().copied();
+                let unknown = recorded.clone().filter(|it| it.ttl == UNKNOWN_TTL);
+                let unknown = unknown.map(|it| Lease { ttl: SUBSTITUTE_TTL, ..it });
+                let leases = unknown.chain(recorded.filter(|it| it.ttl != UNKNOWN_TTL));
                 let leases = leases.filter(|_| self.leases.is_none());
-                let leases = leases.chain(self.leases.iter().flatten());
+                let leases = leases.chain(self.leases.iter().flatten().copied());
                 leases.map(|it| (it.id.to_be_bytes().to_vec(), it.encode_to_vec())).collect()
             }
             b"meta" if self.superseded.is_some() => {

@@ -79,7 +79,7 @@ pub use keyring::{
 pub use kit::{
     KIT_FILE, KIT_VERSION, KITS_KEPT, KitHistory, RebuildKit, StoredKits, is_unusable_kit,
 };
-pub use leases::{UNKNOWN_TTL, edit_for_restore, leases_of_unknown_ttl};
+pub use leases::{SUBSTITUTE_TTL, UNKNOWN_TTL};
 pub use live_keys::{KeyDigest, LiveKeys};
 pub use log_tail::{Chain, LogTail};
 pub use loss::{Loss, Revisions, some_of};

@@ -227,7 +227,7 @@ pub(crate) struct RestorePointArgs {
     /// known state]
     #[arg(long, value_name = "BACKUP")]
     id: Option<String>,
-    /// Use the state at this time, such as "10m ago", "2026-12-23 03:15:20" (UTC) or
+    /// Use the state at this time, such as "10m ago", 2026-12-23T03:15:20Z or
     /// 2026-12-23T04:15+01:00. If no deltas cover it, use the last earlier backup
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = moment)]
     at: Option<SystemTime>,

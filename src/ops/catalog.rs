@@ -9,7 +9,7 @@ pub(crate) mod history;
 pub mod included;
 pub(crate) mod jobs;
 pub mod key_text;
-pub mod lease_warning;
+pub mod latest;
 pub mod loss;
 pub mod net_change;
 pub mod read_keys;

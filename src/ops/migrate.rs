@@ -49,6 +49,8 @@ pub struct MigrateRequest {
     pub v2: V2Options,
     /// The operator confirms that no client writes to the source any more.
     pub writers_stopped: bool,
+    /// The operator accepts that the new cluster opens without the authentication of its spec.
+    pub allow_weaker_auth: bool,
     /// If no prompt is possible, keep following the source until interrupted.
     pub follow: bool,
     /// Check the source and the new cluster, and change nothing.

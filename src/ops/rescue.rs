@@ -140,9 +140,11 @@ fn build(
     require_new(to)?;
     if report.verdict == Verdict::Partial {
         disk::replace(disk, &list_path(to), text::list(report).as_bytes())?;
+        pki::gitignore::add_if_near(&list_path(to));
         rescued.doubtful_file = Some(list_path(to).display().to_string());
     }
     disk.rename(&snapshot, to)?;
+    pki::gitignore::add_if_near(to);
     let version = report.etcd_version.as_deref().unwrap_or(ASSUMED_VERSION);
     // An earlier restore may have raised the revision, without a trace in the log.
     let is_unknown = report.uncertain.contains(&Uncertainty::Unlinked)

@@ -1,5 +1,6 @@
 //! Replaces the cluster's state with a backup or snapshot. The steps are in `driver`.
 
+pub(crate) mod access;
 pub(crate) mod admission;
 mod announce;
 pub(crate) mod destination;
@@ -20,7 +21,6 @@ mod stored;
 mod target;
 pub(crate) mod upload;
 pub(crate) mod v2_keys;
-mod warnings;
 
 use std::{cell::OnceCell, path::PathBuf, time::Duration};
 
@@ -62,12 +62,10 @@ pub struct RestoreRequest {
     pub overwrite: bool,
     /// Accept a `from_snapshot` file without a correct checksum, such as a copy of member/snap/db.
     pub skip_hash_check: bool,
-    /// Restore without the keys, users and roles of API v2.
+    /// The restored cluster gets no keys, users and roles of API v2.
     pub discard_v2_keys: bool,
     /// Accept a `from_snapshot` directory that has no v3 data.
     pub v2_only: bool,
-    /// The TTL in seconds for leases that have no recorded one.
-    pub unknown_lease_ttl: Option<i64>,
     /// Do not back up the current state first.
     pub no_backup: bool,
     /// Restore even if the previous restore was of the same state.
@@ -76,7 +74,7 @@ pub struct RestoreRequest {
     pub trust_records: bool,
     /// Start even if a host has less free disk space than the estimate.
     pub skip_space_check: bool,
-    /// Do not ask before weakening access control.
+    /// The operator accepts that the restored state may grant more access.
     pub allow_weaker_auth: bool,
     /// Read the files and check that the restore is possible, and change nothing.
     pub dry_run: bool,

@@ -591,9 +591,10 @@ staging() {
     reads app 1 || failed "production's data has changed"
 
     write 1 newer
-    is_uploaded() { on 9 etcd-manager restore --ssh root "${from[@]}" --dry-run --revision "$revision"; }
+    is_uploaded() { on 9 etcd-manager restore --ssh root "${from[@]}" --dry-run --revision "$revision" --allow-weaker-auth; }
     eventually "the write reaches the bucket" is_uploaded
-    expect 0 "${copy[@]}"
+    expect 5 "${copy[@]}"; mentions --allow-weaker-auth
+    expect 0 "${copy[@]}" --allow-weaker-auth
     expect 0 user add web --reset-password
     expect 0 apply
     expect 0 ctl --client web get /app/greeting; mentions newer

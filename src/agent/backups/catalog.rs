@@ -32,7 +32,7 @@ const LIST_MAX: Duration = Duration::from_secs(7);
 
 /// The header that asks `ListBackups` for a summary. Older agents ignore it and list every file.
 const SUMMARY: &str = "etcd-manager-summary";
-/// The header of a listing that lacks a directory which cannot be read or has disappeared.
+/// The header of a listing that has problems. A command of 1.3 relies on it.
 const UNREADABLE: &str = "etcd-manager-unreadable";
 
 /// The listings of this cluster's backups.
@@ -52,15 +52,9 @@ pub fn for_summary(mut request: Request<ListBackupsRequest>) -> Request<ListBack
     request
 }
 
-/// Whether a host has a directory that cannot be read. Older agents do not report that.
-#[must_use]
-pub fn has_unreadable(response: &Response<ListBackupsResponse>) -> bool {
-    response.metadata().contains_key(UNREADABLE)
-}
-
-fn respond(listing: ListBackupsResponse, has_unreadable: bool) -> Response<ListBackupsResponse> {
+fn respond(listing: ListBackupsResponse) -> Response<ListBackupsResponse> {
     let mut response = Response::new(listing);
-    if has_unreadable {
+    if !response.get_ref().problems.is_empty() {
         response.metadata_mut().insert(UNREADABLE, MetadataValue::from_static("1"));
     }
     response
@@ -125,7 +119,7 @@ async fn gather_paced(
         local::list(cluster, stores, detail, None),
         ask(cluster, hosts, stores, detail)
     );
-    let local::Listed { mut sources, mut problems, .. } = own;
+    let local::Listed { mut sources, mut problems } = own;
     let spec = cluster.spec().ok().flatten();
     for answer in others {
         problems.extend(answer.listing.problems);
@@ -160,8 +154,7 @@ pub(crate) async fn list(
             let request =
                 with_detail(ListBackupsRequest { host: Some(host.clone()), ..request }, detail);
             let response = agent_of(cluster, &host)?.list_backups(request).await?;
-            let has_unreadable = has_unreadable(&response);
-            return Ok(respond(response.into_inner(), has_unreadable));
+            return Ok(respond(response.into_inner()));
         }
         Some(_) => Vec::new(),
         None => other_hosts(cluster),
@@ -170,7 +163,7 @@ pub(crate) async fn list(
         local::list(cluster, stores, detail, request.directories.as_ref()),
         ask(cluster, &hosts, stores, detail)
     );
-    let local::Listed { sources, mut problems, mut has_unreadable } = own;
+    let local::Listed { sources, mut problems } = own;
     let mut locations = Vec::new();
     for ListedLocation { store, inventory } in &sources {
         locations.push(BackupLocation {
@@ -182,7 +175,6 @@ pub(crate) async fn list(
         });
     }
     for answer in others {
-        has_unreadable |= answer.has_unreadable;
         locations.extend(answer.listing.locations);
         problems.extend(answer.listing.problems);
     }
@@ -190,7 +182,7 @@ pub(crate) async fn list(
     let answered_ms = cluster.now_ms();
     let listing =
         ListBackupsResponse { locations, problems, clock_warnings, received_ms, answered_ms };
-    Ok(respond(listing, has_unreadable))
+    Ok(respond(listing))
 }
 
 /// Answers `ReadBackupFile`, for this host or by asking another.
@@ -259,7 +251,6 @@ struct Answer {
     /// `None` if the host did not answer.
     agent: Option<AgentClient<Channel>>,
     listing: ListBackupsResponse,
-    has_unreadable: bool,
 }
 
 async fn ask(
@@ -274,7 +265,7 @@ async fn ask(
         ask_one(cluster, host, stores, detail).await.unwrap_or_else(|status| {
             let problem = format!("cannot list the backups on {host}: {}", describe(&status));
             let listing = ListBackupsResponse { problems: vec![problem], ..Default::default() };
-            Answer { agent: None, listing, has_unreadable: false }
+            Answer { agent: None, listing }
         })
     });
     join_all(answers).await
@@ -298,10 +289,10 @@ async fn ask_one(
     let listing = timeout(LIST_MAX, agent.list_backups(with_detail(request, detail)))
         .await
         .map_err(late)??;
-    let (has_unreadable, listing) = (has_unreadable(&listing), listing.into_inner());
+    let listing = listing.into_inner();
     let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
     let took = clock.now().saturating_duration_since(started);
     let reading = Reading { requested_ms, took, received_ms, answered_ms };
     cluster.clocks.note(host, clock.now(), reading.ahead_ms());
-    Ok(Answer { agent: Some(agent), listing, has_unreadable })
+    Ok(Answer { agent: Some(agent), listing })
 }

@@ -2,8 +2,10 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use backup::{BackupId, Catalog, History, check_storage_version, edit_for_restore, read_snapshot};
-use base::shown_transfer;
+use backup::{
+    BackupId, Catalog, History, SUBSTITUTE_TTL, check_storage_version, read_snapshot, set_v2_keys,
+};
+use base::{shown_transfer, v2::V2Keys};
 use disk::Disk;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -37,12 +39,16 @@ pub struct SnapshotRecipe {
     pub sha256: String,
     pub revision: i64,
     pub discards_v2_keys: bool,
+    /// Always [`SUBSTITUTE_TTL`], which an agent of 1.3 applies only if it is named here.
     pub unknown_lease_ttl: Option<i64>,
 }
 
 impl SnapshotRecipe {
-    /// Returns the leases whose TTL was not recorded.
-    fn write(&self, catalog: &Catalog, disk: &dyn Disk, to: &Path) -> io::Result<Vec<i64>> {
+    fn write(&self, catalog: &Catalog, disk: &dyn Disk, to: &Path) -> io::Result<()> {
+        // A command of 1.3 then builds the snapshot itself.
+        if self.unknown_lease_ttl.is_some_and(|it| it != SUBSTITUTE_TTL) {
+            return Err(io::Error::other("this agent does not support --unknown-lease-ttl"));
+        }
         let route = catalog.route_of(self.backup);
         let route = route.filter(|it| it.manifest.snapshot.sha256 == self.sha256);
         let route = route.ok_or_else(|| {
@@ -51,7 +57,10 @@ impl SnapshotRecipe {
         // The restore compacts all history anyway.
         catalog.unpack_at(disk, route.manifest, self.revision, History::Dropped, to)?;
         check_storage_version(disk, to)?;
-        edit_for_restore(disk, to, self.discards_v2_keys, self.unknown_lease_ttl)
+        if self.discards_v2_keys {
+            set_v2_keys(disk, to, &V2Keys::default())?;
+        }
+        Ok(())
     }
 }
 
@@ -64,7 +73,7 @@ pub(super) async fn from_own_copies(
     let recipe: SnapshotRecipe = serde_json::from_str(recipe)?;
     let catalog = gather_from(cluster, &[], StoreListing::Omitted, Detail::Files).await.catalog;
     let (disk, to) = (watched_disk(cluster), to.to_owned());
-    host::blocking(move || recipe.write(&catalog, &disk, &to).map(drop)).await?
+    host::blocking(move || recipe.write(&catalog, &disk, &to)).await?
 }
 
 type Response = Result<BuildSnapshotResponse, Status>;
@@ -121,14 +130,14 @@ async fn write(
     let host = cluster.host.clone();
     let mut work = Box::pin(host::blocking(move || {
         disk.left_after(to.parent().unwrap_or(&to), total)?;
-        let unknown_leases = recipe.write(&read, &disk, &to)?;
+        recipe.write(&read, &disk, &to)?;
         let (_, content) = read_snapshot(&disk, &to)?;
         Ok(BuildSnapshotResponse {
             progress: String::new(),
             path: to.display().to_string(),
             bytes: content.bytes,
             sha256: content.sha256,
-            unknown_leases,
+            unknown_leases: Vec::new(),
             faults: read.fault_lines(FAULTS_MAX, host.name()),
         })
     }));

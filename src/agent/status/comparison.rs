@@ -37,9 +37,7 @@ pub(super) fn add_comparison(
             };
             format!("It will be replaced automatically {when}. To replace it now, run {command}")
         } else {
-            format!(
-                "Run {command} to archive its data, rebuild the member and clear the CORRUPT alarm"
-            )
+            format!("Run {command} to archive its data and rebuild the member")
         };
         Problem::of_node(ProblemCode::MemberDivergent, node, format!("{divergence}{finding}"))
             .advising(next)

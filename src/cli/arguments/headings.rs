@@ -19,19 +19,19 @@ pub(super) const HEADINGS: &[(&str, &[Heading])] = &[
     ("restore", &[
         ("Choose the state", "id at revision from-snapshot skip-hash-check v2-only"),
         ("Find and decrypt backups, also for a staging copy", "from credentials-file offline-key"),
-        ("Roll the cluster back", "no-backup again allow-weaker-auth discard-v2-keys unknown-lease-ttl trust-records skip-space-check"),
+        ("Roll the cluster back", "no-backup again allow-weaker-auth discard-v2-keys trust-records skip-space-check"),
         ("Undo changes to some keys", "prefix namespace keys overwrite"),
         ("Rebuild a lost cluster", "confirm-old-hosts-gone ssh programs replace-programs copy etcd-sha256 sudo-password-file"),
     ]),
     ("recover", &[
         ("Say what is lost", "lost from-snapshot"),
         ("Run without a prompt", "yes confirm accept-loss"),
-        ("Override a check", "trust-records skip-space-check"),
+        ("Override a check", "trust-records skip-space-check allow-weaker-auth"),
     ]),
     ("adopt", &[("Connect to etcd", "endpoints trusted-ca-file user password-file"), SSH]),
     ("migrate", &[
-        ("The source", "from from-cacert from-cert from-key from-user from-password-file from-data-dir from-wal-dir discard-v2-keys"),
-        ("The cut-over", "writers-stopped follow settle"),
+        ("The source", "from from-cacert from-cert from-key from-user from-password-file from-data-dir from-wal-dir skip-hidden-v2-keys discard-v2-keys"),
+        ("The cut-over", "writers-stopped follow settle allow-weaker-auth"),
     ]),
     ("plan", &[SSH]),
     ("apply", &[SSH]),
@@ -40,7 +40,7 @@ pub(super) const HEADINGS: &[(&str, &[Heading])] = &[
     ("control recover", &[SSH]),
     ("backup setup", &[SSH]),
     ("backup create", &[
-        ("Store the backups of an unmanaged cluster", "to name job state-dir credentials-file key-file recipient include"),
+        ("Store the backups of an unmanaged cluster", "to name job state-dir credentials-file key-file recipient include no-encryption allow-unconfirmed discard-v2-keys"),
         ("Prune the backups of an unmanaged cluster", "keep-last keep-hourly keep-daily keep-weekly keep-monthly"),
     ]),
     ("backup verify", &[("Run a drill on this machine", "from offline-key credentials-file max-age accept-loss from-snapshot")]),

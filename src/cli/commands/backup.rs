@@ -20,7 +20,7 @@ use ops::{
     audit::{self, Audited},
     catalog::{
         discover::{BackupSource, list_cluster_backups},
-        lease_warning::report_unknown_ttls,
+        latest,
         restore_point::{PointRequest, TimeRule, choose_and_read, fault_lines},
     },
     connect,
@@ -287,6 +287,11 @@ fn refused(status: Status) -> Failure {
 
 /// Returns a description of the exported state.
 async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Result<String, Failure> {
+    let served = if export.selector.is_latest() && export.source.from.is_none() {
+        Box::pin(latest::served_revision(&export.source)).await
+    } else {
+        None
+    };
     let backups = list_cluster_backups(&export.source, environment, ui).await?;
     let now = environment.clock.wall();
     let request = PointRequest {
@@ -299,6 +304,10 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
     let (point, ()) = choose_and_read(&backups, request, |point| {
         let (disk, revision, out) = (&*environment.disk, point.state.revision, &export.out);
         unmanaged_export::check(point.manifest, out, members)?;
+        latest::refuse_loss(&backups, &export.selector, point.manifest.id)?;
+        if served.is_none_or(|served| served > revision) {
+            latest::confirm(&backups, &export.selector, point, false, ui)?;
+        }
         let written = ui
             .quiet_step(&format!("Exporting revision {revision}"))
             .metered(&environment.meter, |_| {
@@ -311,7 +320,7 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
             _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
         })
     })?;
-    pki::gitignore::add_in_repository(&export.out);
+    pki::gitignore::add_if_near(&export.out);
     for fault in fault_lines(&backups.catalog) {
         ui.warning(&format!("used other files because of {fault}"));
     }
@@ -322,7 +331,6 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
             "backup {id} is NOT verified. `etcd-manager backup list` shows those that are"
         ));
     }
-    report_unknown_ttls(&*environment.disk, &export.out, ui);
     if let Some(content) = point.manifest.facts.v2 {
         ui.warning(&format!("the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
     }

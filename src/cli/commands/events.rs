@@ -76,9 +76,7 @@ fn since(text: &str) -> Result<Since, String> {
     if let Ok(ago) = humantime::parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
         return Ok(Since::Ago(ago));
     }
-    humantime::parse_rfc3339_weak(text).map(Since::Moment).map_err(|_error| {
-        "expected an age such as `10m`, or a time such as `2026-11-23T10:00:00Z` (UTC)".to_owned()
-    })
+    ops::catalog::restore_point::moment(text).map(Since::Moment).map_err(|it| it.to_string())
 }
 
 pub(crate) async fn run(

@@ -33,6 +33,10 @@ pub(crate) struct Migrate {
     /// copy is verified
     #[arg(long, conflicts_with = "writers_stopped")]
     follow: bool,
+    /// Migrate even if the spec enables authentication and the source does not. The new cluster is
+    /// then open to every client for some seconds, until the command has enabled it
+    #[arg(long)]
+    allow_weaker_auth: bool,
     /// Check the source and the new cluster, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -62,6 +66,7 @@ impl Convert for Migrate {
             source: self.source.convert(),
             v2: self.v2.convert(),
             writers_stopped: self.writers_stopped,
+            allow_weaker_auth: self.allow_weaker_auth,
             follow: self.follow,
             dry_run: self.dry_run,
             work_dir: self.work_dir,
@@ -123,13 +128,16 @@ impl Convert for SourceArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct V2Args {
-    /// Read API v2 keys from this data directory of a running member of the source. Without it they
-    /// are listed through --from, which omits hidden keys and v2 users
+    /// Read API v2 keys from this data directory of a running member of the source. Only this
+    /// includes hidden keys and v2 users
     #[arg(long, value_name = "DIR")]
     from_data_dir: Option<PathBuf>,
     /// That member's WAL directory, if it is not inside its data directory
     #[arg(long, value_name = "DIR", requires = "from_data_dir")]
     from_wal_dir: Option<PathBuf>,
+    /// Migrate only the API v2 keys that --from lists, without hidden keys and v2 users
+    #[arg(long, conflicts_with_all = ["from_data_dir", "discard_v2_keys"])]
+    skip_hidden_v2_keys: bool,
     /// Do not migrate the keys of API v2. A new cluster at 3.6 or later needs this if there are any
     #[arg(long, conflicts_with = "from_data_dir")]
     discard_v2_keys: bool,
@@ -142,6 +150,7 @@ impl Convert for V2Args {
         V2Options {
             from_data_dir: self.from_data_dir,
             from_wal_dir: self.from_wal_dir,
+            skip_hidden_v2_keys: self.skip_hidden_v2_keys,
             discard_v2_keys: self.discard_v2_keys,
         }
     }

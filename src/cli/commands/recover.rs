@@ -65,6 +65,10 @@ pub(crate) struct Recover {
     /// building its new data, and keeps the old
     #[arg(long)]
     pub(crate) skip_space_check: bool,
+    /// If no intact log remains, restore a backup even if that disables authentication or brings back
+    /// other users, roles or passwords
+    #[arg(long)]
+    pub(crate) allow_weaker_auth: bool,
     /// If no intact log remains, recover from this `etcdctl snapshot save` file on this machine
     #[arg(long, value_name = "FILE")]
     pub(crate) from_snapshot: Option<PathBuf>,
@@ -297,7 +301,6 @@ impl Job<'_> {
             from_snapshot: None,
             discard_v2_keys: false,
             v2_only: false,
-            unknown_lease_ttl: None,
             prefix: None,
             overwrite: false,
             skip_hash_check: false,
@@ -305,7 +308,7 @@ impl Job<'_> {
             again: true,
             trust_records: arguments.trust_records,
             skip_space_check: arguments.skip_space_check,
-            allow_weaker_auth: accepts,
+            allow_weaker_auth: arguments.allow_weaker_auth,
             dry_run: arguments.dry_run,
             confirm: accepts.then(|| spec.name.clone()),
             timeout: arguments.timeout,

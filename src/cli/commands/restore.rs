@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use ops::{
-    catalog::{key_text::Prefix, lease_warning::parse_lease_ttl},
+    catalog::key_text::Prefix,
     environment::Environment,
     outcome::{Failure, Outcome, USAGE},
     reporter::Output,
@@ -44,12 +44,12 @@ struct RestoreArgs {
     prefix: Vec<Prefix>,
     /// With --prefix: select only the key of that name, and no longer ones
     #[arg(long, requires = "prefix", conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
-    #[arg(conflicts_with_all = ["v2_only", "unknown_lease_ttl", "trust_records", "skip_space_check"])]
+    #[arg(conflicts_with_all = ["v2_only", "trust_records", "skip_space_check"])]
     exact: bool,
     /// Like --prefix, for one Kubernetes namespace with its custom resources
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
-    #[arg(conflicts_with_all = ["v2_only", "unknown_lease_ttl", "trust_records", "skip_space_check"])]
+    #[arg(conflicts_with_all = ["v2_only", "trust_records", "skip_space_check"])]
     namespace: Option<String>,
     /// With --prefix or --namespace: list every key that differs, before anything is written
     #[arg(long)]
@@ -60,16 +60,14 @@ struct RestoreArgs {
     /// Accept a --from-snapshot file without a correct checksum, such as a copy of member/snap/db
     #[arg(long, requires = "from_snapshot")]
     skip_hash_check: bool,
-    /// Restore without the keys, users and roles of API v2. A cluster at 3.6 or later needs this if the state has any
+    /// Leave the cluster without keys, users and roles of API v2, even if it or the state has any. A cluster at 3.6 or
+    /// later needs this if the state has any
     #[arg(long, conflicts_with = "prefix")]
     discard_v2_keys: bool,
     /// Accept a --from-snapshot directory that `etcdctl backup` made without --with-v3. The
     /// restored cluster has no v3 keys, users or roles
     #[arg(long, requires = "from_snapshot", conflicts_with_all = ["discard_v2_keys", "prefix"])]
     v2_only: bool,
-    /// The TTL for leases that have no recorded one, such as 10m. By default they do not expire
-    #[arg(long, value_name = "TIME", conflicts_with = "prefix", value_parser = parse_lease_ttl)]
-    unknown_lease_ttl: Option<i64>,
     /// Do not back up the current state first
     #[arg(long)]
     no_backup: bool,
@@ -84,7 +82,8 @@ struct RestoreArgs {
     /// building its new data, and keeps the old
     #[arg(long, conflicts_with = "prefix")]
     skip_space_check: bool,
-    /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
+    /// Restore even if that disables authentication or brings back other users, roles or passwords. --yes does not
+    /// imply this
     #[arg(long)]
     allow_weaker_auth: bool,
     /// Read the files and check that the restore is possible, and change nothing
@@ -135,7 +134,6 @@ impl Convert for RestoreArgs {
             skip_hash_check: self.skip_hash_check,
             discard_v2_keys: self.discard_v2_keys,
             v2_only: self.v2_only,
-            unknown_lease_ttl: self.unknown_lease_ttl,
             no_backup: self.no_backup,
             again: self.again,
             trust_records: self.trust_records,

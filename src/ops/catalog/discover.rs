@@ -83,7 +83,6 @@ pub struct Listing {
     pub sources: Vec<ListedLocation>,
     /// Errors from the locations that could not be listed.
     problems: Vec<Failure>,
-    has_unreadable: bool,
     /// The hosts whose clocks the agents know to be wrong.
     clock_warnings: Vec<String>,
     /// The name and the UUID of the cluster on record.
@@ -105,8 +104,8 @@ pub struct ClusterBackups {
     pub(crate) of_other_clusters: Vec<ListedLocation>,
     /// The spec's `keep-deltas`, if deltas are enabled and the listing was made from that spec.
     pub(crate) keep_deltas: Option<Duration>,
-    /// Whether a directory cannot be read or has disappeared, so that it may have later states.
-    pub(crate) has_unreadable: bool,
+    /// Whether a host, directory or object store could not be listed. It may have later states.
+    pub(crate) is_incomplete: bool,
 }
 
 impl Listing {
@@ -152,7 +151,7 @@ impl Listing {
             clock_warnings: self.clock_warnings,
             of_other_clusters: Vec::new(),
             keep_deltas: self.keep_deltas,
-            has_unreadable: self.has_unreadable,
+            is_incomplete: !self.problems.is_empty(),
         })
     }
 }
@@ -321,7 +320,6 @@ async fn listed_everywhere(
     let has_stores = answered == Answered::Everything;
     // This machine may have a directory that only the agents can read.
     let is_covered = answered != Answered::Nothing;
-    listing.has_unreadable |= !is_covered && !unreadable.is_empty();
     if !is_covered || listing.sources.is_empty() || !listing.problems.is_empty() {
         listing.problems.splice(..0, unreadable);
     }

@@ -12,9 +12,9 @@ use super::{
 use crate::outcome::{Failure, USAGE};
 
 #[derive(Debug)]
-struct Loss<'a> {
+pub(super) struct Loss<'a> {
     /// The last backup that has the data.
-    before: &'a Manifest,
+    pub(super) before: &'a Manifest,
     /// A later backup that lacks the data, unless it has been brought back.
     after: &'a Manifest,
     cause: EpochCause,
@@ -132,12 +132,15 @@ fn follows(id: BackupId, loss: &Loss<'_>) -> bool {
     by_time(id) > by_time(before) || after.at_s < before.at_s && id.epoch > before.epoch
 }
 
+/// The losses that the selected backup reflects, the latest first.
+pub(super) fn before(catalog: &Catalog, selected: BackupId) -> Result<Vec<Loss<'_>>, Failure> {
+    Ok(unresolved(catalog)?.into_iter().filter(|it| follows(selected, it)).collect())
+}
+
 /// A warning for each loss that the selected backup reflects.
 pub fn warnings(catalog: &Catalog, selected: BackupId) -> Vec<String> {
-    unresolved(catalog).map_or_else(
-        |failure| vec![failure.text],
-        |all| all.iter().filter(|it| follows(selected, it)).map(Loss::to_string).collect(),
-    )
+    before(catalog, selected)
+        .map_or_else(|failure| vec![failure.text], |all| all.iter().map(Loss::to_string).collect())
 }
 
 /// The problems that a drill reports.

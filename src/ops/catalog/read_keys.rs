@@ -123,6 +123,7 @@ pub(crate) fn open_snapshot(
     skips_hash: impl Fn(u64) -> bool,
 ) -> io::Result<(SnapshotFacts, Box<dyn DiskFile>)> {
     let copy = scratch.directory().join(format!("snapshot-{}.db", uuid::Uuid::new_v4()));
+    let _cleaner = crate::cleaner::Cleaner::start(&copy);
     let plain = backup::unpacked(disk, path, &copy)?;
     let opened = disk.open(plain, Open::Read).and_then(|file| {
         Ok((backup::read_saved_file(disk, plain, skips_hash(file.len()?))?, file))

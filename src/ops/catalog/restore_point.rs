@@ -55,31 +55,50 @@ impl RestorePointSelector {
     }
 
     /// Whether no option selects a state.
-    pub(crate) const fn is_latest(&self) -> bool {
+    pub const fn is_latest(&self) -> bool {
         self.id.is_none() && self.at.is_none() && self.revision.is_none()
     }
 }
 
-/// Parses a date and time, or an age such as `10m ago`. Without an offset or a zone, a time is UTC.
-pub fn moment(text: &str) -> Result<SystemTime, String> {
-    moment_from(text, SystemClock.wall())
+/// Why a text names no time.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MomentError {
+    #[error("expected a time such as \"10m ago\", 2026-12-23T03:15Z or 2026-12-23T04:15+01:00")]
+    Invalid,
+    #[error(
+        "the time has no zone, and this machine is not on UTC. Write {local} for its local time, or {utc} for UTC"
+    )]
+    Ambiguous { local: String, utc: Timestamp },
 }
 
-fn moment_from(text: &str, now: SystemTime) -> Result<SystemTime, String> {
+/// Parses a date and time, or an age such as `10m ago`. A time needs an offset or a zone, unless this
+/// machine is on UTC: the manager prints UTC, and system logs have local time.
+pub fn moment(text: &str) -> Result<SystemTime, MomentError> {
+    moment_from(text, SystemClock.wall(), &TimeZone::system())
+}
+
+fn moment_from(text: &str, now: SystemTime, zone: &TimeZone) -> Result<SystemTime, MomentError> {
+    let time = if let Ok(time) = text.parse::<Timestamp>() {
+        Some(time)
+    } else if text.contains('[') {
+        // The parser of `DateTime` would accept a zone in brackets, and ignore it.
+        text.parse::<ZonedDateTime>().ok().map(|it| it.timestamp())
+    } else if let Ok(time) = text.parse::<DateTime>() {
+        let in_zone = |zone| time.to_zoned_datetime(zone).ok().ok_or(MomentError::Invalid);
+        let (local, utc) = (in_zone(zone.clone())?, in_zone(TimeZone::UTC)?.timestamp());
+        if local.timestamp() != utc {
+            let local = local.timestamp().display_with_offset(local.offset()).to_string();
+            return Err(MomentError::Ambiguous { local, utc });
+        }
+        Some(utc)
+    } else {
+        None
+    };
     let relative = || {
         let age = humantime::parse_duration(text.strip_suffix("ago")?.trim()).ok()?;
         now.checked_sub(age).filter(|time| *time >= SystemTime::UNIX_EPOCH)
     };
-    // The parser of `DateTime` would accept a zone in brackets, and ignore it.
-    let zoned = if text.contains('[') {
-        text.parse::<ZonedDateTime>()
-    } else {
-        text.parse::<DateTime>().and_then(|time| time.to_zoned_datetime(TimeZone::UTC))
-    };
-    let time = text.parse::<Timestamp>().ok().or_else(|| Some(zoned.ok()?.timestamp()));
-    time.and_then(|time| SystemTime::try_from(time).ok()).or_else(relative).ok_or_else(|| {
-        "expected a time such as \"10m ago\", \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
-    })
+    time.and_then(|it| SystemTime::try_from(it).ok()).or_else(relative).ok_or(MomentError::Invalid)
 }
 
 /// How to resolve a time that is later than the last delta.
@@ -423,29 +442,50 @@ fn with_hint(options: OptionNames, why: &str) -> Failure {
 mod tests {
     use super::*;
 
+    fn in_zone(text: &str, zone: &TimeZone) -> Result<String, MomentError> {
+        // 2026-12-23T03:15Z
+        let now = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1797995700);
+        moment_from(text, now, zone).map(|time| humantime::format_rfc3339(time).to_string())
+    }
+
+    fn at(text: &str) -> Result<String, MomentError> {
+        in_zone(text, &TimeZone::UTC)
+    }
+
     #[test]
     fn times_parse_with_or_without_an_offset() {
-        let at = |text: &str| moment(text).map(|time| humantime::format_rfc3339(time).to_string());
         for text in [
             "2026-12-23 03:15",
             "2026-12-23T03:15:00",
             "2026-12-23T03:15Z",
             "2026-12-23T04:15+01:00",
+            "2026-12-22 22:15[America/New_York]",
         ] {
             assert_eq!(at(text).as_deref(), Ok("2026-12-23T03:15:00Z"), "{text}");
         }
-        assert_eq!(at("2026-12-22 22:15[America/New_York]"), at("2026-12-23 03:15"));
-        assert!(at("2026-12-22 22:15[America/Nowhere]").is_err());
-        assert!(at("yesterday").unwrap_err().contains("expected a time"));
+        for wrong in ["2026-12-22 22:15[America/Nowhere]", "yesterday"] {
+            assert_eq!(at(wrong), Err(MomentError::Invalid));
+        }
+    }
+
+    #[test]
+    fn a_time_needs_a_zone_unless_the_local_one_is_utc_then() {
+        let london = "2026-01-01[Europe/London]".parse::<ZonedDateTime>().unwrap();
+        let at = |text: &str| in_zone(text, london.time_zone());
+        assert_eq!(at("2026-12-23 03:15").as_deref(), Ok("2026-12-23T03:15:00Z"));
+        let Err(MomentError::Ambiguous { local, utc }) = at("2026-07-01 03:15") else {
+            panic!("summer time is not UTC");
+        };
+        assert_eq!(at(&local).as_deref(), Ok("2026-07-01T02:15:00Z"));
+        assert_eq!(at(&utc.to_string()).as_deref(), Ok("2026-07-01T03:15:00Z"));
     }
 
     #[test]
     fn an_age_counts_back_from_now() {
-        let now = moment("2026-12-23 03:15").unwrap();
-        assert_eq!(moment_from("10m ago", now), moment("2026-12-23 03:05"));
-        assert_eq!(moment_from("1d 2h ago", now), moment("2026-12-22 01:15"));
+        assert_eq!(at("10m ago"), at("2026-12-23 03:05"));
+        assert_eq!(at("1d 2h ago"), at("2026-12-22 01:15"));
         for wrong in ["ago", "10m", "10 ago", "100years ago"] {
-            assert!(moment_from(wrong, now).is_err(), "{wrong}");
+            assert_eq!(at(wrong), Err(MomentError::Invalid), "{wrong}");
         }
     }
 }

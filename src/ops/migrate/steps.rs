@@ -101,7 +101,9 @@ impl Source for Migration<'_, '_> {
             }
             verdict = POSSIBLE;
         }
-        Ok(Review::Passed { reviewed: Surveyed { source, survey, agent }, is_new, verdict })
+        let lacks_auth = survey.weakening(&destination.loaded.spec).is_some();
+        let reviewed = Surveyed { source, survey, agent };
+        Ok(Review::Passed { reviewed, is_new, lacks_auth, verdict })
     }
 
     async fn begin(
@@ -178,6 +180,7 @@ impl Migration<'_, '_> {
         Box::pin(survey.check_user(spec, &mut source, reporter)).await?;
         self.workspace.check(survey.db_bytes)?;
         reporter.clear();
+        survey.confirm(spec, self.arguments, reporter)?;
         Ok((source, survey))
     }
 

@@ -6,11 +6,18 @@ use client::AlarmKind;
 use serde::Serialize;
 use spec::ClusterSpec;
 
-use super::{error::MigrateError, manager_user, source::SourceCluster, v2_keys::V2Options};
+use super::{
+    MigrateRequest,
+    error::MigrateError,
+    manager_user,
+    source::SourceCluster,
+    v2_keys::{Omission, V2Options},
+};
 use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED},
     reporter::Reporter,
+    restore::access::Weakening,
 };
 
 /// The `source` line of `--output json`.
@@ -29,7 +36,7 @@ pub(super) struct Survey {
     #[serde(skip)]
     pub(super) v2_content: Option<V2Facts>,
     #[serde(skip)]
-    v2_warning: Option<String>,
+    v2_omission: Option<Omission>,
     #[serde(skip)]
     hides_passwords: bool,
     /// Empty unless authentication is enabled.
@@ -63,7 +70,7 @@ impl Survey {
         // Like a snapshot, this call needs the role `root`.
         let users = source.read(async |member| Ok(member.user_names().await?)).await?;
         let v2 = Box::pin(options.read(source, environment)).await?;
-        let v2_warning = options.warning(v2.as_ref(), &status.version);
+        let v2_omission = Box::pin(options.omission(v2.as_ref(), &status.version, source)).await;
         let v2_content = v2.as_ref().and_then(V2Facts::of);
         let v2_keys = match (&v2, v2_content) {
             (_, Some(_)) => V2Keys::Present,
@@ -81,7 +88,7 @@ impl Survey {
             auth_enabled: access.is_enabled,
             v2_keys,
             v2_content,
-            v2_warning,
+            v2_omission,
             hides_passwords: access.hides_passwords(),
             users: if access.is_enabled { users } else { Vec::new() },
             alarms: alarms.into_iter().map(|alarm| alarm.kind).collect(),
@@ -120,6 +127,10 @@ impl Survey {
                 "note: the source does not report password changes, so the cut-over copies the snapshot again. That lengthens the downtime",
             ),
             (
+                self.v2_omission == Some(Omission::NotServed),
+                "note: the source does not serve API v2. If it has v2 keys from an earlier time, only --from-data-dir migrates them",
+            ),
+            (
                 self.members > 1 && self.url_count == 1,
                 "note: --from names one URL. With several, the migration continues if that member fails",
             ),
@@ -128,7 +139,23 @@ impl Survey {
         if let Some(content) = self.v2_content {
             reporter.aside(&format!("the source also has {content}. The new cluster serves them only with `enable-v2`, or as etcd 3.3"));
         }
-        self.v2_warning.iter().for_each(|warning| reporter.aside(warning));
+    }
+
+    pub(super) fn weakening(&self, spec: &ClusterSpec) -> Option<Weakening> {
+        Weakening::of_new(spec, Some(self.auth_enabled))
+    }
+
+    /// Requires consent for omitted v2 keys, and for a new cluster without the spec's authentication.
+    pub(super) fn confirm(
+        &self,
+        spec: &ClusterSpec,
+        arguments: &MigrateRequest,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        let access =
+            self.weakening(spec).filter(|_| !arguments.allow_weaker_auth).map(Weakening::consent);
+        let mut all = self.v2_omission.and_then(Omission::consent).into_iter().chain(access);
+        all.try_for_each(|it| it.require(arguments.dry_run, reporter))
     }
 
     /// Refuses a source whose users would lock the manager out of the new cluster.
@@ -189,7 +216,7 @@ mod tests {
             auth_enabled: true,
             v2_keys: V2Keys::Absent,
             v2_content: None,
-            v2_warning: None,
+            v2_omission: None,
             hides_passwords: false,
             users: vec!["root".to_owned()],
             alarms: vec![AlarmKind::Nospace],

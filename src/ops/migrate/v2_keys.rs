@@ -16,6 +16,7 @@ use spec::{Binary, DataPaths};
 
 use super::{error::MigrateError, source::SourceCluster, v2_digest::V2Digest};
 use crate::{
+    consent::Consent,
     environment::Environment,
     outcome::{Failure, USAGE},
 };
@@ -29,27 +30,53 @@ pub struct V2Options {
     pub from_data_dir: Option<PathBuf>,
     /// That member's WAL directory, if it is not inside its data directory.
     pub from_wal_dir: Option<PathBuf>,
+    /// Migrate only the keys that a listing has.
+    pub skip_hidden_v2_keys: bool,
     /// Do not migrate the keys of API v2.
     pub discard_v2_keys: bool,
 }
 
+/// The v2 content that a migration would leave out, although no option says so.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Omission {
+    Hidden,
+    NeedsLogin,
+    /// No client can read the keys, if there are any.
+    NotServed,
+}
+
+impl Omission {
+    pub(super) const fn consent(self) -> Option<Consent<'static>> {
+        match self {
+            Self::Hidden => Some(Consent {
+                danger: "the source serves API v2, and its listing omits v2 users and hidden keys, whose names start with _. They are left out unless you run `migrate` on a host of the source, with --from-data-dir",
+                options: &["--skip-hidden-v2-keys"],
+            }),
+            Self::NeedsLogin => Some(Consent {
+                danger: "the source's API v2 needs a login. Its keys and users are left out unless you run `migrate` on a host of the source, with --from-data-dir",
+                options: &["--discard-v2-keys"],
+            }),
+            Self::NotServed => None,
+        }
+    }
+}
+
 impl V2Options {
-    /// A warning about the v2 content that will not be migrated. `keys` is the result of [`Self::read`].
-    pub(super) fn warning(&self, keys: Option<&V2Keys>, version: &str) -> Option<String> {
-        if self.from_data_dir.is_some() || !may_have_keys(version) {
+    /// `keys` is the result of [`Self::read`].
+    pub(super) async fn omission(
+        &self,
+        keys: Option<&V2Keys>,
+        version: &str,
+        source: &SourceCluster,
+    ) -> Option<Omission> {
+        if self.from_data_dir.is_some() || self.discard_v2_keys || !may_have_keys(version) {
             return None;
         }
-        Some(match keys {
-            _ if self.discard_v2_keys => {
-                "warning: keys of API v2 are NOT migrated (--discard-v2-keys)".to_owned()
-            }
-            Some(_) => format!(
-                "warning: API v2 keys are listed through --from, so hidden keys (names that start with _) and v2 users are NOT migrated. To include them: {USE_FILES}"
-            ),
-            None => format!(
-                "warning: any API v2 keys are NOT migrated, because the source's API v2 is off or needs a login. To include them: {USE_FILES}"
-            ),
-        })
+        if keys.is_some() {
+            return (!self.skip_hidden_v2_keys).then_some(Omission::Hidden);
+        }
+        let needs_login = matches!(source.page("/v2/keys/").await, Ok((401 | 403, _)));
+        Some(if needs_login { Omission::NeedsLogin } else { Omission::NotServed })
     }
 
     /// The keys to migrate, including every write that was acknowledged before the call. `None` if the source does not list them.

@@ -135,7 +135,7 @@ impl Workspace {
     /// Creates the directory, and keeps other runs out of it.
     pub(super) fn lock(&self) -> Result<Box<dyn DiskLock>, MigrateError> {
         self.disk.create_dir_all(&self.directory)?;
-        pki::gitignore::add_in_repository(&self.directory);
+        pki::gitignore::add_if_near(&self.directory);
         let lock = self.disk.lock(&self.directory.join(LOCK)).map_err(|error| {
             if error.kind() != ErrorKind::WouldBlock {
                 return MigrateError::Disk(error);

@@ -206,7 +206,7 @@ impl RebuildSource {
             clock_warnings: Vec::new(),
             of_other_clusters: listings,
             keep_deltas: None,
-            has_unreadable: false,
+            is_incomplete: false,
         };
         Ok(Self { store, backups, warnings, key_file })
     }

@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use control::recovery::Recovery;
-use host::{remote_hosts, serde_name};
+use host::{
+    problem::{AdvisedCommand, Remedy},
+    remote_hosts, serde_name,
+};
 use spec::{
     Loaded,
     accounts::Login,
@@ -16,9 +19,10 @@ use wire::agentpb::{
 };
 
 use super::{
+    access,
     admission::{Earlier, check_agents},
     handover::Handover,
-    presence, warnings,
+    presence,
 };
 use crate::{
     catalog::discover::is_workstation,
@@ -170,13 +174,6 @@ impl Destination<'_> {
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
         check_agents(agent, &self.loaded.spec).await?;
-        let request = ApplyRequest {
-            source: self.loaded.spec.source.to_string_lossy().into_owned(),
-            text: self.loaded.text.clone(),
-            timeout_ms: base::millis(self.timeout),
-            now: true,
-            ..ApplyRequest::default()
-        };
         let refused = |status: Status| match status.code() {
             Code::Unimplemented => Failure::new(
                 REFUSED,
@@ -184,7 +181,8 @@ impl Destination<'_> {
             ),
             _ => status.into(),
         };
-        let lines = agent.prepare_restore(request).await.map_err(refused)?.into_inner();
+        let lines =
+            agent.prepare_restore(self.apply_request()).await.map_err(refused)?.into_inner();
         let formed = reporter.follow_with_message("interrupted", lines, self.output).await;
         // This also fails if the agents have finished an earlier restore in the meantime.
         if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
@@ -194,6 +192,38 @@ impl Destination<'_> {
                 .error("the cluster has not received its data yet; run the same command to resume");
         }
         formed
+    }
+
+    /// Applies the spec of a new cluster again, which creates its users in the restored data.
+    pub(super) async fn enable_auth(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        let applied = match agent.apply(self.apply_request()).await {
+            Ok(lines) => {
+                reporter.follow_with_message("interrupted", lines.into_inner(), self.output).await
+            }
+            Err(status) => Err(status.into()),
+        };
+        match applied {
+            Ok(Outcome::Verdict(Verdict::Converged)) => return Ok(()),
+            Ok(_) => {}
+            Err(failure) => reporter.error(&failure.text),
+        }
+        let text = "the cluster has the data, but the spec's users are not in force, so authentication may be off";
+        let apply = AdvisedCommand::Apply { file: None };
+        Err(Failure::failed(text).with_remedy(Remedy::run("correct the cause, and run", apply)))
+    }
+
+    fn apply_request(&self) -> ApplyRequest {
+        ApplyRequest {
+            source: self.loaded.spec.source.to_string_lossy().into_owned(),
+            text: self.loaded.text.clone(),
+            timeout_ms: base::millis(self.timeout),
+            now: true,
+            ..ApplyRequest::default()
+        }
     }
 
     /// Follows a restore that an earlier command has started, unless it has ended.
@@ -279,7 +309,7 @@ impl Destination<'_> {
             reporter.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
         }
         if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
-            warnings::account_drift(agent, reporter).await;
+            access::account_drift(agent, reporter).await;
         }
         done
     }

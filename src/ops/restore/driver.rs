@@ -58,6 +58,8 @@ pub(crate) enum Review<T> {
         reviewed: T,
         /// Whether the cluster has yet to be formed.
         is_new: bool,
+        /// Whether the spec enables authentication, and the data may not.
+        lacks_auth: bool,
         /// The last line of a dry run.
         verdict: &'static str,
     },
@@ -76,11 +78,11 @@ pub(crate) async fn drive(
     reporter: &mut dyn Reporter,
 ) -> Result<Ending, Failure> {
     let is_dry_run = destination.is_dry_run;
-    let (mut reviewed, is_new) = match Box::pin(source.review(reporter)).await? {
+    let (mut reviewed, is_new, lacks_auth) = match Box::pin(source.review(reporter)).await? {
         Review::Earlier(_) if is_dry_run => return Ok(Ending::DryRun(None)),
         Review::Earlier(earlier) => return resume(source, earlier, destination, reporter).await,
         Review::Passed { verdict, .. } if is_dry_run => return Ok(Ending::DryRun(Some(verdict))),
-        Review::Passed { reviewed, is_new, .. } => (reviewed, is_new),
+        Review::Passed { reviewed, is_new, lacks_auth, .. } => (reviewed, is_new, lacks_auth),
     };
     let mut staging = Staging::new(Box::pin(source.begin(&mut reviewed, reporter)).await?);
 
@@ -109,7 +111,15 @@ pub(crate) async fn drive(
     Box::pin(staging.clean_up(staged, &done, reporter)).await;
     let outcome = done?;
     if outcome.code() == OK {
-        Box::pin(source.finish(&mut staging.link.agent, reporter)).await?;
+        let agent = &mut staging.link.agent;
+        // An existing cluster may have pending changes, which this would apply too.
+        let secured = if is_new && lacks_auth {
+            Box::pin(destination.enable_auth(agent, reporter)).await
+        } else {
+            Ok(())
+        };
+        Box::pin(source.finish(agent, reporter)).await?;
+        secured?;
     }
     Ok(Ending::Performed(outcome))
 }

@@ -24,7 +24,7 @@ impl<'a> Job<'a> {
             sha256: point.manifest.snapshot.sha256.clone(),
             revision: point.state.revision,
             discards_v2_keys: self.arguments.discard_v2_keys,
-            unknown_lease_ttl: self.arguments.unknown_lease_ttl,
+            unknown_lease_ttl: Some(backup::SUBSTITUTE_TTL),
         };
         serde_json::to_string(&recipe).expect("a struct of strings and numbers is valid JSON")
     }
@@ -128,10 +128,9 @@ async fn build(
     let mut call = agent.build_snapshot(request).await?.into_inner();
     while let Some(response) = call.message().await? {
         if response.progress.is_empty() {
-            let BuildSnapshotResponse { path, bytes, sha256, unknown_leases, faults, .. } =
-                response;
+            let BuildSnapshotResponse { path, bytes, sha256, faults, .. } = response;
             let owner = Owner::Agent { sha256, _call: Box::new(call) };
-            return Ok((Snapshot { path: path.into(), bytes, unknown_leases, owner }, faults));
+            return Ok((Snapshot { path: path.into(), bytes, owner }, faults));
         }
         reporter.update(&|| response.progress.clone());
     }

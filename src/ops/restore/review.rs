@@ -4,19 +4,18 @@ use backup::V2Facts;
 use wire::agentpb::EvidenceResponse;
 
 use super::{
-    Job,
+    Job, access,
     admission::{last_recovery, may_begin, may_form, shorter_archive},
     epoch::{check_epoch, check_time},
     snapshot::Snapshot,
     source::RestoreSource,
     upload::Link,
     v2_keys,
-    warnings::{confirm_incomplete, confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
     catalog::{
         damage::report_damage,
-        lease_warning::report_leases,
+        latest,
         restore_point::{PointRequest, TimeRule, choose},
     },
     connect,
@@ -37,9 +36,12 @@ impl<'a> Job<'a> {
 
     /// Selects the state to restore, without reading any backup.
     pub(super) fn select(self) -> Result<RestoreSource<'a>, Failure> {
-        let source = match &self.arguments.from_snapshot {
-            Some(path) => self.saved(path)?,
-            None => RestoreSource::Backup(choose(self.backups, self.request())?),
+        let source = if let Some(path) = &self.arguments.from_snapshot {
+            self.saved(path)?
+        } else {
+            let point = choose(self.backups, self.request())?;
+            latest::refuse_loss(self.backups, &self.arguments.selector, point.manifest.id)?;
+            RestoreSource::Backup(point)
         };
         v2_keys::check_v2_only(&source, self.arguments.v2_only)?;
         v2_keys::check_version(self.v2(&source), self.spec)?;
@@ -77,7 +79,6 @@ impl<'a> Job<'a> {
             }
             Err(refusal) => Err(refusal),
         };
-        let may_ask = link.is_some();
         let mut running = link.map(|it| &mut it.agent).filter(|_| !is_new);
         let mut lineage = None;
         if let Some(agent) = &mut running {
@@ -105,17 +106,20 @@ impl<'a> Job<'a> {
                 .inspect(|it| reporter.warning(it));
         }
         let (found, snapshot) = admitted?;
-        let mut auth_warning = weaker_auth(source, None, backups);
-        if let Some((agent, found)) = running.zip(found) {
-            if arguments.dry_run && !arguments.no_backup && found.serves {
-                reporter.error(BACKUP_NOT_CHECKED);
-            }
-            v2_keys::removal_warning(source, agent, spec).await.inspect(|it| reporter.error(it));
-            auth_warning = weaker_auth_than_cluster(source, &found, lineage.as_ref(), backups);
+        if let RestoreSource::Backup(point) = &*source {
+            latest::confirm(backups, &arguments.selector, point, arguments.dry_run, reporter)?;
         }
-        report_leases(&snapshot.unknown_leases, arguments.unknown_lease_ttl, reporter);
-        confirm_weaker_auth(auth_warning, may_ask, arguments, reporter)?;
-        confirm_incomplete(source, backups, arguments, reporter)?;
+        let weakening = match running.zip(found) {
+            Some((agent, found)) => {
+                if arguments.dry_run && !arguments.no_backup && found.serves {
+                    reporter.error(BACKUP_NOT_CHECKED);
+                }
+                Box::pin(self.confirm_v2_removal(source, agent, found.serves, reporter)).await?;
+                access::of_existing_cluster(source, &found, lineage.as_ref(), &backups.catalog)
+            }
+            None => access::of_new_cluster(source, spec, &backups.catalog),
+        };
+        weakening.map_or(Ok(()), |it| it.confirm(arguments, reporter))?;
         Ok(snapshot)
     }
 

@@ -10,16 +10,21 @@ use backup::{Scratch, WatchedDisk};
 use disk::Disk;
 
 use super::Job;
-use crate::catalog::{discover::is_workstation, read_keys::configured_scratch};
+use crate::{
+    catalog::{discover::is_workstation, read_keys::configured_scratch},
+    cleaner::Cleaner,
+};
 
 /// No member of the cluster runs on a workstation.
 const WORKSTATION_RESERVE: u64 = 16 << 20;
 
-/// A file that is removed when this is dropped. The next restore removes one that remains.
+/// A file that is removed when this is dropped or the process is killed. After a power failure, the
+/// next restore removes it.
 pub(crate) struct Temporary {
     pub(super) path: PathBuf,
     /// `None` keeps the file.
     pub(super) disk: Option<Arc<dyn Disk>>,
+    pub(super) cleaner: Option<Cleaner>,
 }
 
 impl Drop for Temporary {
@@ -52,7 +57,8 @@ impl Job<'_> {
             remove_abandoned(&disk, &dir, &start);
             let written = Scratch::choose(&disk, [dir], bytes, true).map(|scratch| {
                 let path = scratch.directory().join(format!("{start}{}.db", std::process::id()));
-                let file = Temporary { path, disk: Some(environment.disk.clone()) };
+                let cleaner = Cleaner::start(&path);
+                let file = Temporary { path, disk: Some(environment.disk.clone()), cleaner };
                 write(&disk, &file.path).map(|()| file)
             });
             match written {

@@ -6,9 +6,10 @@ use std::{
 };
 
 use backup::{
-    History, WatchedDisk, check_storage_version, copy_as_snapshot, edit_for_restore,
-    leases_of_unknown_ttl, seal_database, set_v2_keys, write_empty_snapshot,
+    History, WatchedDisk, check_storage_version, copy_as_snapshot, seal_database, set_v2_keys,
+    write_empty_snapshot,
 };
+use base::v2::V2Keys;
 use disk::{Disk as _, Open};
 use spec::Binary;
 use supervise::child;
@@ -30,8 +31,6 @@ use crate::{
 pub(super) struct Snapshot {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
-    /// The leases whose TTL was not recorded.
-    pub(super) unknown_leases: Vec<i64>,
     pub(super) owner: Owner,
 }
 
@@ -53,15 +52,11 @@ impl<'a> Job<'a> {
         reporter: &mut dyn Reporter,
     ) -> Result<Snapshot, Failure> {
         let (arguments, disk) = (self.arguments, &*self.environment.disk);
-        let (ttl, discards) = (arguments.unknown_lease_ttl, arguments.discard_v2_keys);
+        let discards = arguments.discard_v2_keys;
         let file = match source {
             RestoreSource::Backup(point) => self.replay(point, reporter)?,
             RestoreSource::File { file, facts, bytes, unpacked } => {
-                let unknown_leases =
-                    leases_of_unknown_ttl(disk, unpacked.as_ref().map_or(file, |it| &it.path))?;
-                let is_edited = arguments.skip_hash_check
-                    || discards && facts.v2.is_some()
-                    || ttl.is_some() && !unknown_leases.is_empty();
+                let is_edited = arguments.skip_hash_check || discards && facts.v2.is_some();
                 let copy = match unpacked.take() {
                     Some(unpacked) => unpacked,
                     None if is_edited => {
@@ -69,12 +64,7 @@ impl<'a> Job<'a> {
                     }
                     None => {
                         let (path, bytes) = (file.clone(), *bytes);
-                        return Ok(Snapshot {
-                            path,
-                            bytes,
-                            unknown_leases,
-                            owner: Owner::Operator,
-                        });
+                        return Ok(Snapshot { path, bytes, owner: Owner::Operator });
                     }
                 };
                 if arguments.skip_hash_check {
@@ -104,14 +94,16 @@ impl<'a> Job<'a> {
         check_storage_version(disk, &file.path).map_err(|error| {
             Failure::new(USAGE, format!("nothing was changed: cannot restore this state: {error}"))
         })?;
-        let unknown_leases = edit_for_restore(disk, &file.path, discards, ttl).map_err(|error| {
-            Failure::failed(format!(
-                "nothing was changed: cannot edit {}: {error}. Check that there is space for a second copy of that file",
-                file.path.display()
-            ))
-        })?;
+        if discards {
+            set_v2_keys(disk, &file.path, &V2Keys::default()).map_err(|error| {
+                Failure::failed(format!(
+                    "nothing was changed: cannot edit {}: {error}. Check that there is space for a second copy of that file",
+                    file.path.display()
+                ))
+            })?;
+        }
         let (path, bytes) = (file.path.clone(), disk.open(&file.path, Open::Read)?.len()?);
-        Ok(Snapshot { path, bytes, unknown_leases, owner: Owner::Command(file) })
+        Ok(Snapshot { path, bytes, owner: Owner::Command(file) })
     }
 
     /// Reads a backup and its deltas, which may lead to other files or a refusal.

@@ -41,7 +41,7 @@ impl Staging {
     /// `request` with the file's location.
     pub(crate) async fn send(
         &mut self,
-        (file, owner): (&Path, Owner),
+        (file, mut owner): (&Path, Owner),
         mut request: RecoverRequest,
         environment: &Environment,
         report: impl FnMut(&dyn Fn() -> String),
@@ -55,6 +55,12 @@ impl Staging {
         } else {
             file.display().to_string()
         };
+        // The agents finish a restore whose command is killed, and then remove the file.
+        if let Owner::Command(file) = &mut owner
+            && let Some(cleaner) = file.cleaner.take_if(|_| !is_remote)
+        {
+            cleaner.dismiss().unwrap_or_default();
+        }
         Ok(Staged { request, owner })
     }
 

@@ -7,7 +7,7 @@ use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
 use super::{
-    Job, RestoreRequest,
+    Job, RestoreRequest, access,
     admission::{Earlier, last_recovery, may_begin, running_restore},
     destination::Destination,
     driver::{Review, Source},
@@ -73,13 +73,15 @@ impl<'a> Source for Stored<'a> {
         }
 
         let snapshot = Box::pin(job.review(&mut source, link.as_mut(), reporter)).await?;
-        Box::pin(target.check(job, &source, reporter)).await?;
+        Box::pin(target.check(job, reporter)).await?;
         if let Some(link) = &mut link {
             link.check_upload(&snapshot, is_dry_run).await?;
             job.refuse_repetition(&mut link.agent, &source, &snapshot).await?;
         }
         let verdict = target.verdict(link.is_some());
-        Ok(Review::Passed { reviewed: Selected { job, source, snapshot, link }, is_new, verdict })
+        let lacks_auth = access::lacking_auth(&source, spec).is_some();
+        let reviewed = Selected { job, source, snapshot, link };
+        Ok(Review::Passed { reviewed, is_new, lacks_auth, verdict })
     }
 
     async fn begin(

@@ -12,7 +12,6 @@ use super::{
     rebuild::{Rebuild, Refusal},
     source::RestoreSource,
     upload::{self, Link},
-    warnings,
 };
 use crate::{
     ca_archive,
@@ -138,13 +137,11 @@ impl<'a> Target<'a> {
     pub(super) async fn check(
         &self,
         job: Job<'_>,
-        source: &RestoreSource<'_>,
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
         if matches!(self.kind, Kind::Running | Kind::Joined { .. }) {
             return Ok(());
         }
-        warnings::require_auth(source, job.spec, self.arguments)?;
         if let Kind::Rebuild(rebuild) = &self.kind {
             rebuild.check_store_credentials()?;
         }

@@ -6,13 +6,13 @@ use spec::ClusterSpec;
 use tonic::transport::Channel;
 use wire::agentpb::agent_client::AgentClient;
 
-use super::source::RestoreSource;
+use super::{Job, source::RestoreSource};
 use crate::{
     connect,
+    consent::Consent,
     outcome::{Failure, REFUSED, USAGE},
+    reporter::Reporter,
 };
-
-const NONE_IN_SOURCE: &str = "warning: this cluster serves API v2, and the restored state has no v2 keys. Any present v2 keys will be removed. A file from `etcdctl snapshot save` or a backup of an earlier build never has any.";
 
 /// The line for the announcement, if the source has v2 content.
 pub(super) fn announcement(source: &RestoreSource<'_>, discards: bool) -> Option<String> {
@@ -58,22 +58,46 @@ pub(crate) fn check_version(content: Option<V2Facts>, spec: &ClusterSpec) -> Res
     Err(Failure::new(REFUSED, text))
 }
 
-/// A warning if the cluster may hold v2 keys and the source has none.
-pub(super) async fn removal_warning(
-    source: &RestoreSource<'_>,
-    agent: &mut AgentClient<Channel>,
-    spec: &ClusterSpec,
-) -> Option<&'static str> {
-    if source.v2().is_some() {
-        return None;
+impl Job<'_> {
+    /// Requires consent if the cluster has v2 keys, or may have, and the source has none.
+    pub(super) async fn confirm_v2_removal(
+        self,
+        source: &RestoreSource<'_>,
+        agent: &mut AgentClient<Channel>,
+        serves: bool,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        let Self { arguments, spec, backups, .. } = self;
+        let is_accepted = arguments.discard_v2_keys || arguments.selector.accepts_loss;
+        if is_accepted || source.v2().is_some() || !serves_v2(agent, spec).await {
+            return Ok(());
+        }
+        let present = if serves {
+            agent::read_v2_keys(agent).await.ok().map(|keys| V2Facts::of(&keys))
+        } else {
+            let manifests = backups.catalog.listed_backups().flat_map(|it| &it.manifest);
+            let own = manifests.filter(|it| it.cluster == spec.name);
+            own.max_by_key(|it| it.id).map(|latest| latest.facts.v2)
+        };
+        let present = match present {
+            Some(None) => return Ok(()),
+            Some(Some(content)) => format!("the cluster has {content}"),
+            None => "the cluster may have keys of API v2".to_owned(),
+        };
+        let danger = format!("{present}. This restore removes them, because its source has none");
+        Consent { danger: &danger, options: &["--discard-v2-keys"] }
+            .require(arguments.dry_run, reporter)
     }
+}
+
+async fn serves_v2(agent: &mut AgentClient<Channel>, spec: &ClusterSpec) -> bool {
     if agent::v2_warning(spec, None).is_some() {
-        return Some(NONE_IN_SOURCE);
+        return true;
     }
     if spec.nodes.iter().all(|node| node.flags.contains_key("enable-v2")) {
-        return None;
+        return false;
     }
-    let status = connect::status(agent).await.ok()?;
+    let Ok(status) = connect::status(agent).await else { return false };
     let mut releases = status.members.iter().filter_map(|it| Release::parse(it.version.as_ref()?));
-    releases.any(|release| release.can(Capability::ApiV2ByDefault)).then_some(NONE_IN_SOURCE)
+    releases.any(|release| release.can(Capability::ApiV2ByDefault))
 }

@@ -1,8 +1,12 @@
 //! The commands that turn a snapshot file into the data directories of an unmanaged cluster. Pure.
 
+use backup::BackupId;
 use base::{layout::printable, shell::word, versions::Release};
 
 use crate::catalog::history::REVISION_BUMP;
+
+/// No cluster sustains this many revisions per millisecond.
+const RATE_MAX: u64 = 100;
 
 /// The facts about a snapshot that its restore depends on. [`backup::SnapshotUse`] reads the last
 /// two from the file.
@@ -17,6 +21,15 @@ pub struct RestoreFacts<'a> {
     pub is_kubernetes: bool,
     /// etcd's names of the active alarms, such as `NOSPACE`.
     pub alarms: &'a [String],
+}
+
+/// The number of revisions after a backup that clients may have seen. After an earlier restore, other
+/// backups are far ahead of it. That cluster may also have been lost before its first backup, so the
+/// time since the last one counts too.
+pub fn lag(restored: BackupId, recorded: impl Iterator<Item = BackupId>, now_ms: u64) -> i64 {
+    let last = recorded.max_by_key(|it| (it.revision, it.at_s)).unwrap_or(restored);
+    let unrecorded = now_ms.saturating_sub(base::unix_ms(last.taken())).saturating_mul(RATE_MAX);
+    (last.revision - restored.revision).max(0).saturating_add_unsigned(unrecorded)
 }
 
 /// One command per voter, with instructions as shell comments. `now_ms` makes the cluster ID new,
@@ -85,6 +98,16 @@ fn alarm_comment(alarm: &str, is_cleared: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_later_export_passes_the_revisions_of_an_earlier_restore() {
+        let backup = BackupId { epoch: 1, revision: 5, at_s: 1000 };
+        let at =
+            |now_ms, later: &[BackupId]| lag(backup, later.iter().copied().chain([backup]), now_ms);
+        assert_eq!([at(0, &[]), at(1_000_000, &[]), at(1_060_000, &[])], [0, 0, 6_000_000]);
+        let restored = BackupId { epoch: 2, revision: 2 * REVISION_BUMP, at_s: 1060 };
+        assert_eq!(at(1_061_000, &[restored]), restored.revision - 5 + 100_000);
+    }
 
     #[test]
     fn only_an_unknown_release_needs_etcdutl() {

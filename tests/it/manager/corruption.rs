@@ -103,7 +103,8 @@ fn assert_repaired(managed: &Managed, before: &Value, victim: usize, user: &[&st
 
 /// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
-fn the_command_that_status_prints_replaces_the_member_and_clears_the_alarm() -> Result<()> {
+fn an_outvoted_member_stays_stopped_until_the_command_that_status_prints_replaces_it() -> Result<()>
+{
     let metrics = Port::take()?;
     let spec = format!(
         "[agent]\nmetrics = '127.0.0.1:{}'\n[defaults.flags]\nexperimental-corrupt-check-time = '1s'\n\
@@ -118,15 +119,17 @@ fn the_command_that_status_prints_replaces_the_member_and_clears_the_alarm() -> 
     flip::value(&flip::store(Kind::Ours, &data_dir(&before, 2)?))?;
     // Whether it counts as started depends on whether the alarm comes first.
     managed.run(&["start", "n3", "--timeout", "3s"])?;
-    let status = await_status(&managed, "n3 is named and the alarm is raised", |status| {
+    await_status(&managed, "n3 is named and stopped, and the alarm is cleared", |status| {
         status["divergent"] == json!(["n3"])
-            && status["members"][0]["errors"].to_string().contains("CORRUPT")
+            && status["members"][2]["state"] == "stopped"
+            && !status["members"][0]["errors"].to_string().contains("CORRUPT")
     })?;
-    ensure!(
-        status["converged"] == false && status["members"][2]["state"] == "running",
-        "{status:#}"
-    );
-    ensure!(etcdctl(&managed, 0, &["put", "refused", "v"]).is_err());
+    wait::until_blocking(READY, "the others accept writes", || {
+        etcdctl(&managed, 0, &["put", "accepted", "v"])
+    })?;
+    let status = managed.status()?;
+    ensure_safety!(status["members"][2]["state"] == "stopped", "{status:#}");
+    ensure!(status["converged"] == false, "{status:#}");
     let page = http::request("GET", &metrics.url(), "/metrics")?.body;
     ensure!(page.contains("etcd_manager_node_divergent{node=\"n3\"} 1"), "{page}");
     let warning = status["warnings"][0].as_str().context("a warning")?;

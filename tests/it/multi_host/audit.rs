@@ -53,7 +53,7 @@ fn soak_restores_of_stock_etcd_are_recorded() -> Result<()> {
     undo_from_the_workstation(&hosts)?;
     let manager = hosts.manager().display().to_string();
     let killed_restore = format!(
-        "{manager} restore --revision 3 --confirm many & \
+        "{manager} restore --revision 3 --confirm many --allow-weaker-auth & \
          while kill -0 $! && ! {manager} report 2>/dev/null; do sleep 0.1; done; kill -9 $!"
     );
     hosts.shell(OPERATOR, &killed_restore)?;

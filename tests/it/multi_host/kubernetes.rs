@@ -111,7 +111,14 @@ fn restore(
     plane.run("kubectl delete configmap leader-2")?;
     let (_, discarded) = plane.list()?;
     let server = (!is_stopped).then_some(server);
-    manage(&["restore", "--revision", &revision.to_string(), "--confirm", "many"])?;
+    manage(&[
+        "restore",
+        "--revision",
+        &revision.to_string(),
+        "--confirm",
+        "many",
+        "--allow-weaker-auth",
+    ])?;
     let server = server.map_or_else(|| plane.start_api_server(), Ok)?;
     wait::until_blocking(SOON, "the objects are those of the backup", || {
         let (objects, version) = plane.list()?;

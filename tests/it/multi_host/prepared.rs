@@ -212,6 +212,7 @@ fn soak_a_file_is_restored_over_slow_links_that_fail() -> Result<()> {
         "restore",
         "--yes",
         "--no-backup",
+        "--allow-weaker-auth",
         "--from-snapshot",
         "state.db",
     ]);
@@ -243,7 +244,14 @@ fn soak_an_older_agent_keeps_the_earlier_order_and_can_return_after_a_preparatio
     for upgraded in [16, 15, 17] {
         hosts.exchange(upgraded, Build::This)?;
         wait::until_blocking(SOON, "the node is upgraded", || hosts.apply())?;
-        let output = hosts.succeed(&["restore", "--yes", "--again", "--revision", &revision])?;
+        let output = hosts.succeed(&[
+            "restore",
+            "--yes",
+            "--again",
+            "--revision",
+            &revision,
+            "--allow-weaker-auth",
+        ])?;
         ensure!(output.contains(PREPARING) == (upgraded == 17), "{output}");
         check_keys(&hosts, true)?;
         hosts.etcdctl(&["put", "/app/bad", "write"])?;

@@ -89,8 +89,17 @@ fn ctrl_c_through_a_forwarding_agent_cancels_a_restore_that_has_not_started() ->
     put(&hosts, 15, 1..5)?;
     let leader = hosts.leader()?;
     let (spec, other) = (hosts.spec().display().to_string(), if leader == 15 { 16 } else { 15 });
-    let restore =
-        ["restore", "-f", &spec, "--yes", "--revision", &revision, "--agent", &agent(other)];
+    let restore = [
+        "restore",
+        "-f",
+        &spec,
+        "--yes",
+        "--revision",
+        &revision,
+        "--agent",
+        &agent(other),
+        "--allow-weaker-auth",
+    ];
     let restoring = hosts.run_in_background(&restore);
     let await_log = |text: &str| {
         wait::until_blocking(SOON, text, || {

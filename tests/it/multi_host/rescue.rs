@@ -309,7 +309,8 @@ fn soak_a_restore_whose_staged_directories_are_lost_can_be_repeated() -> Result<
     // A file in the way of the archive holds up the installation.
     let archive = |number| hosts.data_dir(number).with_file_name("archive");
     let staged = |number| hosts.data_dir(number).with_extension("e2");
-    let restore = ["restore", "--yes", "--revision", &revision, "--timeout", "90s"];
+    let restore =
+        ["restore", "--yes", "--revision", &revision, "--timeout", "90s", "--allow-weaker-auth"];
     let latest_backup = || {
         let dirs = ALL.iter().filter_map(|it| cluster_dir(&hosts.backup_dir(*it)).ok());
         let files = dirs.flat_map(fs::read_dir).flatten().flatten();

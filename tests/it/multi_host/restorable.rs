@@ -138,6 +138,8 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
         ended(&hosts, &[&restore[..3], &["--dry-run"]].concat(), 0)
     })?;
     ensure!(said.contains(&phrases::backup::cannot_list_on("10.0.34.15")), "{said}");
+    // The silent host cannot have more than the members that serve.
+    ended(&hosts, &["backup", "export", "latest.db"], 0)?;
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
     let said = confirmed_after_a_dry_run(&hosts, &[&restore[..3], &restore[5..]].concat())?;
@@ -184,7 +186,19 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     })?;
     let said = restore(&[])?;
     ensure!(said.code == 2 && said.err.contains("--revision 4"), "{said:?}");
-    // The only host that knows of it cannot read its directory. A file in its place fails for root too.
+    // The only host that knows of it is silent.
+    hosts.power_off(15)?;
+    wait::until_blocking(SOON, "the other agents have a leader", || {
+        let said = hosts.run_at(16, &["backup", "export", "latest.db"])?;
+        ensure_safety!(said.code != 0, "an older state was taken for the latest: {said:?}");
+        ensure!(said.code == 5, "{said:?}");
+        let said = hosts.run_at(16, &phrases::restore::advised(&said.err)?)?;
+        ensure!(said.code == 0, "{said:?}");
+        Ok(())
+    })?;
+    hosts.start_agent(15)?;
+    hosts.leader()?;
+    // That host cannot read its directory. A file in its place fails for root too.
     let (directory, away) = (last.parent().context("a directory")?, hosts.file(15, "/var/away"));
     #[expect(clippy::disallowed_methods, reason = "a directory that cannot be read")]
     fs::rename(directory, away)?;

@@ -86,7 +86,7 @@ fn restores_running(kind: Kind, count: usize) -> Result<()> {
     let bad = put(&managed, "bad")?;
     let revision = good["revision"].to_string();
     let preview = managed.ended(&["restore", "--revision", &revision, "--dry-run"], 0)?;
-    assert_eq!(preview.contains("API v2"), kind == Kind::Real33, "{preview}");
+    ensure!(!preview.contains("API v2"), "the cluster has no v2 keys: {preview}");
     ensure_safety!(value(&managed)? == "bad", "the dry run has changed the key");
     let output = managed.ended(&[&RESTORE[..], &["--revision", &revision]].concat(), 0)?;
     ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
@@ -126,9 +126,16 @@ fn a_running_cluster_is_restored_r9() -> Result<()> {
     let revision = put("good")?["revision"].to_string();
     wait::until_blocking(SOON, "a backup is taken", || hosts.succeed(&["backup", "create"]))?;
     let before = put("bad")?;
-    hosts.succeed(&["restore", "--revision", &revision, "--dry-run"])?;
+    hosts.succeed(&["restore", "--revision", &revision, "--dry-run", "--allow-weaker-auth"])?;
     ensure_safety!(value()? == "bad\n", "the dry run has changed the key");
-    let output = hosts.succeed(&["restore", "--revision", &revision, "--confirm", "many"])?;
+    let output = hosts.succeed(&[
+        "restore",
+        "--revision",
+        &revision,
+        "--confirm",
+        "many",
+        "--allow-weaker-auth",
+    ])?;
     ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
     let restored = value()?;
     ensure_safety!(restored == "good\n", "the restored value is {restored:?}");

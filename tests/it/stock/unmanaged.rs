@@ -210,7 +210,12 @@ async fn nothing_is_pruned_after_a_failure_or_for_an_emptied_cluster() -> Result
     let accept = said.rsplit('`').nth(1).context("the option")?;
     let listed = shell.says(0, "etcd-manager backup list --from b", "restorable: epoch 1")?;
     ensure!(!listed.contains("warning"), "{listed}");
-    shell.says(0, "etcd-manager backup export e.db --from b", "-e3-r4`")?;
+    let undo = "etcd-manager restore --endpoints $URL --prefix /app/ --from b --yes";
+    shell.says(5, undo, phrases::backup::MAY_HAVE_LOST_DATA)?;
+    let refused = shell.says(5, "etcd-manager backup export e.db --from b", "-e3-r4\n")?;
+    let export = phrases::restore::advised(&refused)?.join(" ");
+    shell.says(0, &format!("etcd-manager {export}"), "keys: 3")?;
+    shell.run(0, "grep -x /e.db .gitignore")?;
     shell.run(0, &format!("{verify} {accept}; {FILL}; {create}; {verify}"))?;
     shell.run(1, &format!("etcdctl del /app/ --prefix; {create}"))?;
     shell.says(1, &format!("{verify} {accept}"), phrases::backup::MAY_HAVE_LOST_DATA)?;

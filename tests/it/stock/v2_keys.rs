@@ -134,6 +134,12 @@ fn v2_keys_are_restored_as_of_the_last_backup_before_a_moment() -> Result<()> {
         let refused = ours(&[to("later"), version.to_owned(), file.clone()])?;
         ensure!(refused.code == 1 && refused.err.contains("--discard-v2-keys"), "{refused:?}");
     }
+    let plain = managed.root().join("plain.db").display().to_string();
+    ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &plain])?;
+    let refused = managed.ended(&["restore", "--dry-run", "--from-snapshot", &plain], 5)?;
+    let advised = phrases::restore::advised(&refused)?;
+    ensure!(advised.contains(&"--discard-v2-keys"), "{refused}");
+    managed.ended(&advised, 0)?;
     let later = Managed::new(
         1,
         &format!("[defaults]\nbinary = \"{}\"\n", oracle::server(Kind::Real36)?.display()),
@@ -228,18 +234,19 @@ fn soak_a_recovery_takes_later_v2_keys_from_a_backup() -> Result<()> {
 fn migrate(target: &Managed, url: &str, data_dir: Option<&Path>) -> Result<String> {
     let mut arguments = vec!["migrate", "--from", url, "--writers-stopped", "--settle", "500ms"];
     let directory = data_dir.map(|it| format!("--from-data-dir={}", it.display()));
-    arguments.extend(directory.as_deref());
+    arguments.push(directory.as_deref().unwrap_or("--skip-hidden-v2-keys"));
     target.ended(&arguments, 0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn migrate_copies_hidden_v2_keys_from_a_data_directory_or_warns() -> Result<()> {
+async fn migrate_copies_hidden_v2_keys_from_a_data_directory_or_needs_consent() -> Result<()> {
     let source = Cluster::start(Kind::Real33, 1, &[]).await?;
     let (url, data_dir) = (source.nodes[0].url(), source.nodes[0].data_dir());
     fill(&url)?;
     let target = Managed::new(1, &spec(Kind::Real35)?)?;
-    let printed = migrate(&target, &url, None)?;
+    let printed = target.ended(&["migrate", "--from", &url, "--writers-stopped"], 5)?;
     ensure!(printed.contains(phrases::restore::HIDDEN_V2_KEYS), "{printed}");
+    target.ended(&phrases::restore::advised(&printed)?, 0)?;
     assert_eq!(nodes(&target.urls()[0], &VISIBLE)?, nodes(&url, &VISIBLE)?);
     let complete = Managed::new(1, &spec(Kind::Real35)?)?;
     let foreign = format!("--from-data-dir={}", target.root().join("data/n1").display());
@@ -256,7 +263,7 @@ async fn migrate_copies_or_reports_v2_writes_after_the_first_copy() -> Result<()
     let source = Cluster::start(Kind::Real33, 1, &[]).await?;
     let (url, data_dir) = (source.nodes[0].url(), source.nodes[0].data_dir());
     let target = Managed::new(1, &spec(Kind::Real35)?)?;
-    let command = ["migrate", "--from", &url];
+    let command = ["migrate", "--from", &url, "--skip-hidden-v2-keys"];
     target.ended(&command, 6)?;
     fill(&url)?;
     migrate(&target, &url, None)?;

@@ -25,7 +25,7 @@ use crate::{
     backups::{
         destination::in_directory,
         dirs::{CHECK_MAX, in_dir, keyring},
-        error::{BackupError, Transient},
+        error::BackupError,
         remote,
     },
     cluster::{AgentContext, summaries::summarise},
@@ -77,8 +77,6 @@ pub(super) struct Listed {
     pub(super) sources: Vec<ListedLocation>,
     /// One sentence for each location that could not be listed.
     pub(super) problems: Vec<String>,
-    /// Whether one of those is a directory that cannot be read, hangs or has disappeared.
-    pub(super) has_unreadable: bool,
 }
 
 /// Lists the locations that have backups of a cluster with this name.
@@ -94,11 +92,8 @@ pub(super) async fn list(
     let host = cluster.host.name().map_or_default(|host| format!(" on {host}"));
     let directories = scope.directories.iter().map(|to| async {
         let listed = list_directory(cluster, to, &scope, detail).await;
-        let mut listed = listed.unwrap_or_else(|why| Listed {
-            has_unreadable: matches!(why, BackupError::Transient(Transient::PathTimeout { .. })),
-            problems: vec![why.to_string()],
-            ..Listed::default()
-        });
+        let mut listed = listed
+            .unwrap_or_else(|why| Listed { problems: vec![why.to_string()], ..Listed::default() });
         for why in &mut listed.problems {
             *why = format!("cannot list {}{host}: {why}", to.display());
         }
@@ -114,7 +109,6 @@ pub(super) async fn list(
     });
     let (directories, fresh) = tokio::join!(join_all(directories), join_all(fresh));
     let (mut sources, mut problems) = (Vec::new(), Vec::new());
-    let has_unreadable = directories.iter().any(|it| it.has_unreadable);
     for listed in directories.into_iter().chain(fresh) {
         sources.extend(listed.sources);
         problems.extend(listed.problems);
@@ -131,7 +125,7 @@ pub(super) async fn list(
             Detail::Summary => summarise(listing),
         }));
     }
-    Listed { sources, problems, has_unreadable }
+    Listed { sources, problems }
 }
 
 async fn list_directory(
@@ -171,7 +165,6 @@ async fn list_directory(
         // `status` has its own warning about a directory that has disappeared.
         let own = own.filter(|_| detail == Detail::Files && listed.problems.is_empty());
         listed.problems.extend(own.and_then(|it| it.exists().err()).map(|it| it.to_string()));
-        listed.has_unreadable = !listed.problems.is_empty();
         Ok(listed)
     })
     .await

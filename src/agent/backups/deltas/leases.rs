@@ -45,12 +45,13 @@ impl LeaseTable {
     pub(super) fn resolve(&mut self, answers: &[LeaseLookup]) {
         for LeaseLookup { id, ttl } in answers {
             if self.pending.remove(id) {
-                self.ttls.insert(*id, ttl.unwrap_or(UNKNOWN_TTL));
+                // A lease that was granted the longest TTL must not pass for an unknown one.
+                self.ttls.insert(*id, ttl.map_or(UNKNOWN_TTL, |it| it.min(UNKNOWN_TTL - 1)));
             }
         }
     }
 
-    /// The granted TTL of a lease, or the longest one if it is unknown.
+    /// The granted TTL of a lease, or [`UNKNOWN_TTL`].
     pub(super) fn ttl(&self, id: i64) -> i64 {
         self.ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL)
     }

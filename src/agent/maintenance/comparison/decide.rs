@@ -65,7 +65,7 @@ pub(super) enum Record {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mandate {
     Paused,
-    /// `[recovery] mode` is `ask` or `off`.
+    /// `[recovery] mode` is `ask` or `off`. An outvoted member is still stopped, which destroys nothing.
     Report,
     Auto,
 }
@@ -227,7 +227,7 @@ impl DecisionInput<'_> {
                     | VoterProcess::Barred { .. }
             )
         );
-        let may_stop = self.mandate == Mandate::Auto && majority_serves;
+        let may_stop = self.mandate != Mandate::Paused && majority_serves;
         (is_active && may_stop).then(|| Step::TakeOut(node.to_owned()))
     }
 

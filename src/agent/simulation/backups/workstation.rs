@@ -182,7 +182,6 @@ pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
         skip_hash_check: false,
         discard_v2_keys: false,
         v2_only: false,
-        unknown_lease_ttl: None,
         no_backup: false,
         again: true,
         trust_records: true,

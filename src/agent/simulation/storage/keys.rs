@@ -232,7 +232,7 @@ impl KeySpace {
             restored
                 .leases
                 .get(id)
-                .is_none_or(|ttl| ![ttl_of(*id), backup::UNKNOWN_TTL].contains(ttl))
+                .is_none_or(|ttl| ![ttl_of(*id), backup::SUBSTITUTE_TTL].contains(ttl))
         };
         let lease = found.values().map(|it| it.lease).filter(|it| *it != 0).find(lacks)?;
         Some(format!("lease {lease} has the TTL {:?}", restored.leases.get(&lease)))

@@ -16,7 +16,7 @@ use ops::{
         key_text::Prefix,
         net_change::{self, NetChange},
         read_keys::{self, ExactState},
-        restore_point::{OptionNames, RestorePointSelector, moment},
+        restore_point::{MomentError, OptionNames, RestorePointSelector, moment},
     },
     connect,
     environment::Environment,
@@ -35,7 +35,7 @@ const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Args)]
 pub(crate) struct Diff {
-    /// The earlier point: a revision, a time such as "2026-12-23 03:15" (UTC), an age such as 30m, or the name of a backup [default: the
+    /// The earlier point: a revision, a time such as 2026-12-23T03:15Z, an age such as 30m, or the name of a backup [default: the
     /// last backup that is a day older than --until, else the oldest]
     #[arg(long, value_name = "POINT", value_parser = Point::parse)]
     since: Option<Point>,
@@ -76,17 +76,24 @@ enum Point {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "expected a revision, a time such as \"2026-12-23 03:15\" (UTC), an age such as 30m, or the full name of a backup"
-)]
-struct InvalidPoint;
+enum InvalidPoint {
+    #[error(
+        "expected a revision, a time such as 2026-12-23T03:15Z, an age such as 30m, or the full name of a backup"
+    )]
+    Form,
+    #[error(transparent)]
+    Time(MomentError),
+}
 
 impl Point {
     fn parse(text: &str) -> Result<Self, InvalidPoint> {
         let point = text.parse().map(Self::Revision).ok();
         let point = point.or_else(|| text.parse().map(Self::Backup).ok());
         let point = point.or_else(|| humantime::parse_duration(text).map(Self::Age).ok());
-        point.or_else(|| moment(text).map(Self::Time).ok()).ok_or(InvalidPoint)
+        point.map_or_else(|| moment(text).map(Self::Time), Ok).map_err(|error| match error {
+            MomentError::Invalid => InvalidPoint::Form,
+            MomentError::Ambiguous { .. } => InvalidPoint::Time(error),
+        })
     }
 
     fn selection(self, now: SystemTime) -> RestorePointSelector {

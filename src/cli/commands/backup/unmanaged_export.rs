@@ -11,7 +11,7 @@ use ops::{
     environment::Environment,
     outcome::{Failure, USAGE},
     reporter::Reporter,
-    unmanaged::export::{RestoreFacts, restore_commands},
+    unmanaged::export::{RestoreFacts, lag, restore_commands},
 };
 
 use crate::ui::Ui;
@@ -84,18 +84,20 @@ pub(super) fn finish(
     }
     let SnapshotUse { is_kubernetes, alarms } = SnapshotUse::read(disk, out)?;
     let voters = members.map_or(&cluster.voters, |it| &it.0);
-    // After an earlier restore, other backups are far ahead of this one.
-    let highest = catalog.recorded_states().map(|it| it.revision).max().unwrap_or(0);
-    let lag = (highest - manifest.id.revision).max(0);
+    let now_ms = base::unix_ms(environment.clock.wall());
+    let lag = lag(manifest.id, catalog.recorded_states(), now_ms);
     let facts =
         RestoreFacts { version: &cluster.version, voters, lag, is_kubernetes, alarms: &alarms };
-    ui.line(&restore_commands(facts, &file, base::unix_ms(environment.clock.wall())).join("\n"));
+    ui.line(&restore_commands(facts, &file, now_ms).join("\n"));
+    ui.line(
+        "# To restore a second time, export again: the same commands would repeat the revisions.",
+    );
     if let Some((files, job)) = Files::of(catalog, manifest)?.zip(manifest.job()) {
         let dir = files_dir(out);
         let count = files
             .write(disk, &dir)
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", dir.display())))?;
-        pki::gitignore::add_in_repository(&dir);
+        pki::gitignore::add_if_near(&dir);
         let host = job.host.escape_debug();
         ui.error(&format!(
             "exported the files of host {host} to {} (count: {count})",

@@ -82,7 +82,6 @@ pub(super) async fn extend(
         }
         _ => status.into(),
     })?;
-    listing.has_unreadable |= agent::has_unreadable(&answer);
     let answer = answer.into_inner();
     for listed in &answer.locations {
         match read_through(agent, listed, directories.clone(), environment) {

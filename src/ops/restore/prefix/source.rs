@@ -14,7 +14,7 @@ use crate::{
     catalog::{
         discover::{self, ClusterBackups},
         key_text::escape,
-        loss,
+        latest, loss,
         net_change::PairStream,
         read_keys::{self, ExactState},
         restore_point::missing_key,
@@ -112,6 +112,7 @@ impl StateReader<'_> {
     ) -> Result<EarlierState, Failure> {
         let now = self.environment.clock.wall();
         let mut state = read_keys::locate(backups, &self.arguments.selector, now)?;
+        latest::refuse_loss(backups, &self.arguments.selector, state.route.manifest.id)?;
         let scratch = read_keys::scratch(self.spec(), state.bytes, self.environment)?;
         reporter.start_progress(self.arguments.output);
         let mut keys = state.read(self.selection.common_prefix(), &scratch, reporter)?;

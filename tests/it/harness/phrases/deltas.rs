@@ -12,10 +12,6 @@ pub(crate) fn recorder_lacks_login(node: impl Display) -> String {
     format!("are not recorded: {node}: authentication is enabled")
 }
 
-pub(crate) fn will_not_expire(leases: impl Display) -> String {
-    format!("will not expire: {leases}.")
-}
-
 pub(crate) fn up_to(revision: impl Display) -> String {
     format!("up to revision {revision} ")
 }

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use anyhow::{Context, Result};
+
 pub(crate) const POSSIBLE: &str = "the restore is possible";
 pub(crate) const BACKUP_NOT_CHECKED: &str = "does not test the backup";
 pub(crate) const AWAITS_ENROLMENT: &str = "wait for enrolment";
@@ -40,6 +42,12 @@ pub(crate) const SHORTER_ARCHIVE: &str = "may LACK ACKNOWLEDGED WRITES";
 pub(crate) const ALL_NODES: &str = "All nodes";
 pub(crate) const TRUNCATED: &str = "is truncated";
 pub(crate) const QUOTA_REMEDY: &str = "raises it again: then run `etcd-manager defrag --compact`";
+
+/// The arguments of the first command that a refusal prints on a line of its own. None may be quoted.
+pub(crate) fn advised(output: &str) -> Result<Vec<&str>> {
+    let command = output.lines().find_map(|line| line.strip_prefix("  etcd-manager "));
+    Ok(command.with_context(|| format!("no command in: {output}"))?.split(' ').collect())
+}
 
 pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {
     format!("revision {revision}, {leases} leases")

@@ -1,4 +1,4 @@
-//! Changes of access control trigger a backup, and a restore that would weaken access control warns and asks.
+//! Changes of access control trigger a backup, and a restore that would weaken access control needs consent.
 
 use std::{
     fs::{self, File},
@@ -104,7 +104,7 @@ fn at_terminal(managed: &Managed, arguments: &[&str], typed: &str) -> Result<Sai
 
 /// The manager has no user here, so it can neither record nor take a backup once authentication is enabled.
 #[tokio::test]
-async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() -> Result<()> {
+async fn a_locked_out_recorder_warns_and_a_restore_that_disables_auth_is_refused() -> Result<()> {
     let managed = managed(Kind::Ours, 1)?;
     await_recorded(&managed)?;
     let first = backups(&managed)?[0]["id"].as_str().context("a backup")?.to_owned();
@@ -116,7 +116,8 @@ async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() 
     etcdctl(&managed, "auth enable")?;
     await_warning(&managed, &phrases::deltas::recorder_lacks_login("n1"))?;
     await_warning(&managed, phrases::deltas::AUTH_NOT_BACKED_UP)?;
-    ensure!(managed.ended(&dry_run, 0)?.contains(DISABLES_AUTH));
+    ensure!(managed.ended(&dry_run, 5)?.contains(DISABLES_AUTH));
+    managed.ended(&[&restore[..], &["--yes"]].concat(), 5)?;
 
     let declined = at_terminal(&managed, &restore, "no\n")?;
     ensure!(declined.code == 5 && declined.err.contains("--allow-weaker-auth"), "{declined:?}");
@@ -125,9 +126,10 @@ async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() 
         "authentication is off"
     );
 
-    // The agent remembers the state of a cluster that no longer answers, and a script is not asked.
+    // The agent remembers the state of a cluster that no longer answers.
     managed.ended(&["stop"], 0)?;
-    let output = managed.ended(&restore, 0)?;
+    let refused = managed.ended(&restore, 5)?;
+    let output = managed.ended(&phrases::restore::advised(&refused)?, 0)?;
     ensure!(output.contains(DISABLES_AUTH), "{output}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A restored lease has its granted TTL, or the longest one if that could not be recorded.
+//! A restored lease has its granted TTL, or one hour if that could not be recorded.
 
 use anyhow::{Context, Result, ensure};
 use wire::etcdserverpb::{
@@ -6,20 +6,22 @@ use wire::etcdserverpb::{
 };
 
 use super::{SOON, await_recorded, kill_agent, managed_with};
-use crate::harness::{api::Api, http, oracle::Kind, phrases, wait};
+use crate::harness::{api::Api, http, oracle::Kind, wait};
 
 const KNOWN: i64 = 0x11;
 const UNKNOWN: i64 = 0x22;
+/// Differs from the hour that replaces an unknown TTL.
+const GRANTED: i64 = 7200;
 
-/// Grants a lease of one hour and attaches a key. Returns the revision.
+/// Grants a lease and attaches a key. Returns the revision.
 async fn put_leased(api: &mut Api, id: i64) -> Result<i64> {
-    api.lease.lease_grant(LeaseGrantRequest { id, ttl: 3600 }).await?;
+    api.lease.lease_grant(LeaseGrantRequest { id, ttl: GRANTED }).await?;
     let request = PutRequest { key: format!("lock/{id}").into(), lease: id, ..Default::default() };
     Ok(api.kv.put(request).await?.into_inner().header.context("a header")?.revision)
 }
 
 #[tokio::test]
-async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
+async fn a_lease_is_restored_with_its_recorded_ttl_or_one_hour() -> Result<()> {
     // No delta falls due during this test, so the lookup cannot wait for one.
     let managed = managed_with(Kind::Ours, 1, "delta-every = \"10m\"")?;
     let url = &managed.urls()[0];
@@ -47,15 +49,9 @@ async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
     await_recorded(&managed)?;
 
     let revision = revision.to_string();
-    let output = managed.ended(&["backup", "export", "at.db", "--revision", &revision], 0)?;
-    ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
-    let output = managed.ended(&["restore", "--revision", &revision, "--dry-run"], 0)?;
-    ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
-    let output = managed
-        .ended(&["restore", "--revision", &revision, "--no-backup", "--confirm", "it"], 0)?;
-    ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
+    managed.ended(&["restore", "--revision", &revision, "--no-backup", "--confirm", "it"], 0)?;
     let mut api = Api::lazy(url)?;
-    for (id, expected) in [(KNOWN, 3600), (UNKNOWN, 9_000_000_000)] {
+    for (id, expected) in [(KNOWN, GRANTED), (UNKNOWN, 3600)] {
         let lease =
             api.lease.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await?;
         assert_eq!(lease.into_inner().granted_ttl, expected, "lease {id:x}");
@@ -64,7 +60,7 @@ async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
 }
 
 #[tokio::test]
-async fn soak_a_revoked_lease_stays_revoked_and_an_unknown_ttl_can_be_limited() -> Result<()> {
+async fn soak_a_revoked_lease_stays_revoked_and_an_export_limits_an_unknown_ttl() -> Result<()> {
     const REVOKED: i64 = 0x33;
     for kind in [Kind::Ours, Kind::Real35] {
         let managed = managed_with(kind, 1, "delta-every = \"1s\"")?;
@@ -83,18 +79,9 @@ async fn soak_a_revoked_lease_stays_revoked_and_an_unknown_ttl_can_be_limited() 
         let exported = std::fs::read(managed.root().join("at.db"))?;
 
         for source in [["--revision", revision.as_str()], ["--from-snapshot", "at.db"]] {
-            let restore = |options: &[&str], code| {
-                managed.ended(&[&["restore", "--again"][..], &source, options].concat(), code)
-            };
-            let output = restore(&["--dry-run"], 0)?;
-            ensure!(
-                output.contains(&phrases::deltas::will_not_expire("0000000000000022")),
-                "{output}"
-            );
-            restore(&["--unknown-lease-ttl=0s", "--confirm=it"], 2)?;
-            restore(&["--unknown-lease-ttl=10m", "--confirm=it"], 0)?;
+            managed.ended(&[&["restore", "--again", "--confirm=it"][..], &source].concat(), 0)?;
             let mut api = Api::lazy(url)?;
-            for (id, expected) in [(KNOWN, 3600), (UNKNOWN, 600), (REVOKED, 0)] {
+            for (id, expected) in [(KNOWN, GRANTED), (UNKNOWN, 3600), (REVOKED, 0)] {
                 let lease = api
                     .lease
                     .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })

@@ -96,7 +96,9 @@ impl<'a> Site<'a> {
             Operation::Wait => format!("status --wait --timeout {TIMEOUT}"),
             Operation::Backup => "backup create".to_owned(),
             Operation::Defragment => "defrag".to_owned(),
-            Operation::Restore => format!("restore --revision {}", self.revision),
+            Operation::Restore => {
+                format!("restore --allow-weaker-auth --revision {}", self.revision)
+            }
             Operation::Recover(victims) => {
                 self.reboot(victims, lose_disk)?;
                 self.hosts.leader()?;

@@ -78,7 +78,8 @@ fn run(hosts: &Hosts, command: &str) -> Result<()> {
         }
         let text = format!("{}{}", output.err, output.out);
         let is_requested = |flag: &&str| text.contains(flag) && !command.contains(flag);
-        let flag = ["--trust-records", "--again"].into_iter().find(is_requested);
+        let flag =
+            ["--trust-records", "--again", "--allow-weaker-auth"].into_iter().find(is_requested);
         command = match (flag, first_command(&text)) {
             (Some(flag), _) => format!("{command} {flag}"),
             (None, Some(next)) if !command.starts_with(next) => next.to_owned(),

@@ -26,6 +26,7 @@ use crate::harness::{
 const AUTH: &str = "[auth]\nuser = \"root\"\npassword-file = \"password\"\n";
 const TLS: &str = "[tls]\nmode = \"files\"\ncert-file = \"n.pem\"\nkey-file = \"n.key\"\ntrusted-ca-file = \"ca.pem\"\n";
 const LOGIN: &str = "--from-user root --from-password-file password";
+const VISIBLE_V2: &str = "--skip-hidden-v2-keys";
 const ENABLE: &str = "etcdctl user add root:secret; etcdctl role add root; etcdctl user grant-role root root
     etcdctl user add app:old; etcdctl role add app; etcdctl role grant-permission --prefix app read key/
     etcdctl user grant-role app app; etcdctl auth enable";
@@ -55,13 +56,15 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     let old = login(&url, "root", "secret")?;
     let writer = Writer::start(old.clone());
     migrate(&target, &url, "--dry-run", 1)?;
-    migrate(&target, &url, LOGIN, 6)?;
+    let options =
+        &if from == Kind::Real33 { format!("{LOGIN} {VISIBLE_V2}") } else { LOGIN.to_owned() };
+    migrate(&target, &url, options, 6)?;
     ensure_safety!(is_closed(&target).await?, "the new cluster serves before the cut-over");
-    ensure!(!migrate(&target, &url, LOGIN, 6)?.has("snapshot"));
+    ensure!(!migrate(&target, &url, options, 6)?.has("snapshot"));
     writer.stop().await?;
     let passwd = "echo new | etcdctl --dial-timeout 30s --command-timeout 30s --user root:secret user passwd app --interactive=false";
     ctl::shell(Version::V35, &url, passwd)?;
-    migrate(&target, &url, &format!("{LOGIN} {OPEN}"), 0)?;
+    migrate(&target, &url, &format!("{options} {OPEN}"), 0)?;
     let new = &target.urls()[0];
     assert_migrated(&old, &login(new, "root", "secret")?).await?;
     login(new, "app", "new")?.get("key/1").await?;
@@ -69,6 +72,20 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     ensure_safety!(login(new, "app", "old")?.get("key/1").await.is_err(), "the old password works");
     ensure_safety!(connect(new)?.get("key/1").await.is_err(), "authentication is off");
     target.ended(&["apply"], 0).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_without_authentication_needs_consent_and_gets_that_of_the_spec() -> Result<()> {
+    let source = Cluster::start(Kind::Ours, 1, &[]).await?;
+    let spec = format!("{AUTH}enabled = true\n[defaults.flags]\nbcrypt-cost = 4\n");
+    let (url, target) = (source.endpoints(), target_of(Kind::Ours, 1, &spec)?);
+    connect(&url)?.put("k", "v").await?;
+    migrate(&target, &url, OPEN, 5)?;
+    migrate(&target, &url, &format!("{OPEN} --allow-weaker-auth"), 0)?;
+    let new = &target.urls()[0];
+    ensure_safety!(connect(new)?.get("k").await.is_err(), "authentication is off");
+    assert_eq!(login(new, "root", "secret")?.get("k").await?.kvs.len(), 1);
+    Ok(())
 }
 
 macro_rules! matrix {
@@ -117,9 +134,10 @@ async fn soak_a_source_with_tls_is_read_with_a_client_certificate() -> Result<()
 async fn soak_v2_keys_are_reported() -> Result<()> {
     let (source, target) = (Cluster::start(Kind::Real33, 1, &[]).await?, Managed::new(1, "")?);
     let url = source.endpoints();
-    assert_eq!(migrate(&target, &url, "--dry-run", 0)?.last("source")["v2_keys"], "absent");
+    let dry_run = &format!("--dry-run {VISIBLE_V2}");
+    assert_eq!(migrate(&target, &url, dry_run, 0)?.last("source")["v2_keys"], "absent");
     ctl::shell(Version::V33, &url, "ETCDCTL_API=2 etcdctl set /old 1")?;
-    assert_eq!(migrate(&target, &url, "--dry-run", 0)?.last("source")["v2_keys"], "present");
+    assert_eq!(migrate(&target, &url, dry_run, 0)?.last("source")["v2_keys"], "present");
     Ok(())
 }
 

@@ -171,7 +171,10 @@ fn keeps_accounts(kind: Kind, login: Login) -> Result<()> {
     cluster.manage("backup create")?;
     cluster.ok(15, "root", "put app/key bad")?;
     cluster.ok(15, "root", "user delete alice")?;
-    cluster.manage(&format!("restore --confirm many --revision {}", put["header"]["revision"]))?;
+    let restore = format!("restore --confirm many --revision {}", put["header"]["revision"]);
+    let refused = cluster.hosts.run(&restore.split(' ').collect::<Vec<_>>())?;
+    ensure_safety!(refused.code == 5, "a deleted user returns without consent: {refused:?}");
+    cluster.manage(&format!("{restore} --allow-weaker-auth"))?;
     cluster.check(&accounts, &second_id)?;
     // Only a manager that is still root can take a backup.
     cluster.manage("backup create").map(drop)

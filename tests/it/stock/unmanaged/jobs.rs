@@ -58,7 +58,7 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     ensure_safety!(bare["pruned"] == json!([partial["id"]]), "{bare}");
     // A second restore passes the revisions of the first.
     shell
-        .says(0, &format!("etcd-manager backup export 2.db {source}"), "--bump-revision=2000")
+        .says(0, &format!("etcd-manager backup export 2.db {source}"), "--bump-revision=20")
         .map(drop)
 }
 
@@ -118,7 +118,7 @@ async fn soak_jobs_of_one_cluster_are_combined_and_prune_only_their_own_backups(
         shell.run(0, &format!("etcdctl put x 6; {CREATE} --to b --job other"))?;
         shell.run(
             0,
-            "rm -f e.db; etcd-manager backup export e.db --from b 2>&1 | grep 'exported.*-e1-'",
+            "grep -- '--id .*-e1-' <(etcd-manager backup export e.db --from b 2>&1 | tail -n 1)",
         )
     })?;
     shell.says(1, VERIFY, phrases::backup::MAY_HAVE_LOST_DATA)?;

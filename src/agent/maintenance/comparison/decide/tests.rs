@@ -49,16 +49,14 @@ fn a_member_is_recorded_only_after_a_repeated_majority_verdict() {
 }
 
 #[test]
-fn only_auto_mode_stops_a_member_and_only_while_the_majority_serves() {
+fn an_outvoted_member_is_stopped_in_every_mode_but_only_while_the_majority_serves() {
     let outvoted = &round([UP; 3], [1, 1, 2], true);
-    assert_eq!(
-        steps([outvoted; 2], Some(OUTVOTED), Mandate::Auto),
-        [Step::TakeOut("n3".to_owned())]
-    );
-    assert_eq!(steps([outvoted; 2], Some(OUTVOTED), Mandate::Report), []);
-    assert_eq!(steps([outvoted; 2], Some(OUTVOTED), Mandate::Paused), []);
     let needed = Record::Current { finding: None, majority_serves: false };
-    assert_eq!(steps([outvoted; 2], Some(needed), Mandate::Auto), []);
+    for mandate in [Mandate::Report, Mandate::Auto] {
+        assert_eq!(steps([outvoted; 2], Some(OUTVOTED), mandate), [Step::TakeOut("n3".to_owned())]);
+        assert_eq!(steps([outvoted; 2], Some(needed), mandate), []);
+    }
+    assert_eq!(steps([outvoted; 2], Some(OUTVOTED), Mandate::Paused), []);
 }
 
 #[test]
@@ -70,7 +68,9 @@ fn the_alarm_is_cleared_once_the_outvoted_member_cannot_serve() {
     assert_eq!(steps([stopped; 2], Some(OUTVOTED), Mandate::Paused), []);
     assert_eq!(steps([stopped; 2], None, Mandate::Auto), [], "n3 was never compared");
     for may_serve in [UP, VoterProcess::Starting, VoterProcess::Unknown] {
-        assert_eq!(steps([&with(may_serve); 2], Some(OUTVOTED), Mandate::Report), []);
+        let steps = steps([&with(may_serve); 2], Some(OUTVOTED), Mandate::Report);
+        let stops = (may_serve != VoterProcess::Unknown).then(|| Step::TakeOut("n3".to_owned()));
+        assert_eq!(steps, Vec::from_iter(stops));
     }
     let agreed = &round([UP; 3], [1, 1, 1], true);
     assert_eq!(steps([agreed; 2], None, Mandate::Auto), [Step::DisarmUnexplained]);
