@@ -299,7 +299,7 @@ pub(crate) async fn await_copy(cluster: &AgentContext, text: &str, revision: u64
         return;
     };
     let deadline = Instant::now() + 2 * POLL_INTERVAL;
-    while std::fs::read_to_string(file).is_ok_and(|found| found == text)
+    while disk::read_small_text(file).is_ok_and(|found| found == text)
         && !observed::kept(cluster)
             .is_some_and(|it| it.is_as_before() && it.revision() == Some(revision))
         && Instant::now() < deadline

@@ -45,7 +45,8 @@ impl Consent<'_> {
 }
 
 /// The command line of this process with further options, for a shell.
-pub(crate) fn repeated(options: &[&str]) -> String {
+#[must_use]
+pub fn repeated(options: &[&str]) -> String {
     let given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     with_options(given, options)
 }
@@ -61,7 +62,11 @@ fn with_options(mut given: impl Iterator<Item = String>, options: &[&str]) -> St
             words.push(base::shell::word(&word));
         }
     }
-    words.extend(options.iter().map(|word| base::shell::word(word)));
+    // A switch must not be given twice.
+    let are_switches = options.iter().all(|it| it.starts_with("--"));
+    let new = options.iter().map(|word| base::shell::word(word));
+    let new = Vec::from_iter(new.filter(|it| !(are_switches && words.contains(it))));
+    words.extend(new);
     words.join(" ")
 }
 
@@ -78,6 +83,10 @@ mod tests {
         assert_eq!(
             repeated(&given, &["--again"]),
             "etcd-manager restore --at '1h ago' -f 'a b' --again"
+        );
+        assert_eq!(
+            repeated(&["apply", "--yes"], &["--revert", "--yes"]),
+            "etcd-manager apply --yes --revert"
         );
         for given in [&given[..], &["restore", "--at=1h ago", "-f", "a b"]] {
             assert_eq!(

@@ -73,20 +73,6 @@ impl Invocation {
     }
 }
 
-/// The command line of this process with further options, for a shell.
-#[must_use]
-pub fn repeated_with(options: &[&str]) -> String {
-    let given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-    let mut words = Vec::from_iter(given);
-    for option in options {
-        if !words.iter().any(|word| word == option) {
-            words.push((*option).to_owned());
-        }
-    }
-    let words = words.iter().map(|word| base::shell::word(word));
-    format!("etcd-manager {}", Vec::from_iter(words).join(" "))
-}
-
 /// Appends an option that has a value, unless the command has that option already.
 fn add(words: &mut Vec<String>, option: &str, value: Option<&str>) {
     if let Some(value) = value.filter(|_| !words.iter().any(|it| it == option)) {

@@ -11,7 +11,7 @@ pub mod catalog;
 pub mod certificates;
 mod cleaner;
 pub mod connect;
-mod consent;
+pub mod consent;
 pub mod control_group;
 pub mod doctor;
 pub mod drill;

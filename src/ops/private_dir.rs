@@ -1,12 +1,6 @@
 //! Runs blocking work in a private temporary directory.
 
-use std::{
-    io,
-    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
-    path::Path,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::{io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use disk::{Disk, DiskLock};
 use tokio::{
@@ -14,7 +8,7 @@ use tokio::{
     sync::oneshot,
 };
 
-use crate::{environment::Environment, outcome::Failure};
+use crate::{cleaner::Cleaner, environment::Environment, outcome::Failure};
 
 const PREFIX: &str = "etcd-manager-";
 /// The command holds this file's lock while it uses the directory.
@@ -49,7 +43,7 @@ pub(crate) async fn run<T: Send + 'static>(
         ))
     })?;
     // Both are only precautions: a file system may lack locks, and a container may lack a shell.
-    let (_lock, _cleaner) = (lock(&*environment.disk, &dir).ok(), Cleaner::start(&dir).ok());
+    let (_lock, _cleaner) = (lock(&*environment.disk, &dir).ok(), Cleaner::start(&dir));
     let (sender, mut finished) = oneshot::channel();
     let (environment, scratch) = (environment.clone(), dir.clone());
     // Unlike a blocking task, a thread does not delay the exit. Its child processes die with it.
@@ -77,27 +71,6 @@ pub(crate) async fn run<T: Send + 'static>(
     result
         .and_then(Result::ok)
         .unwrap_or_else(|| Err(Failure::failed(format!("the {operation} was interrupted"))))
-}
-
-/// A process that removes a directory once its standard input closes, as it does when this one dies.
-struct Cleaner(Child);
-
-impl Cleaner {
-    #[expect(clippy::disallowed_methods, reason = "a shell that outlives this process")]
-    fn start(dir: &Path) -> io::Result<Self> {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", r#"read -r line; exec rm -rf -- "$0""#]).arg(dir);
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        // A signal to the command's process group must not reach it.
-        shell.env_clear().env("PATH", "/usr/bin:/bin").process_group(0).spawn().map(Self)
-    }
-}
-
-impl Drop for Cleaner {
-    fn drop(&mut self) {
-        // This closes its standard input first.
-        drop(self.0.wait());
-    }
 }
 
 /// The file gets its name once it is locked, so that a new directory never appears abandoned.
@@ -145,16 +118,5 @@ mod tests {
         }
         remove_abandoned(&RealDisk, parent.path());
         assert_eq!(dirs.map(|it| it.exists()), [true, false, true, true]);
-    }
-
-    #[test]
-    fn the_cleaner_removes_the_directory_when_its_pipe_closes() {
-        let parent = tempfile::tempdir().unwrap();
-        let dir = parent.path().join("with space");
-        RealDisk.create_dir_all(&dir.join("member")).unwrap();
-        let cleaner = Cleaner::start(&dir).unwrap();
-        assert!(dir.exists());
-        drop(cleaner);
-        assert!(!dir.exists() && parent.path().exists());
     }
 }

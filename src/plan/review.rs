@@ -208,18 +208,15 @@ mod tests {
 
     #[test]
     fn a_removal_is_marked_and_asks_but_an_addition_does_not() {
-        for (both, more) in [
-            ("", N2),
-            ("", "[backup]\nto = '/b'\n"),
-            ("", TLS),
-            ("", PROTECT),
-            (TLS, "restrict-peers = true\n"),
-        ] {
+        for (both, more) in [("", N2), ("", TLS), ("", PROTECT), (TLS, "restrict-peers = true\n")] {
             let all = format!("{both}{more}");
             assert_eq!((asked(&all, both, "{}"), asked(both, &all, "{}")), (1, 0), "{more}");
             let removal = review(&all, both, "{}");
             assert!(removal.changed && removal.settings.iter().any(|it| it.mark.is_some()));
         }
+        let off = "[backup]\nenabled = false\n";
+        assert_eq!((asked("", off, "{}"), asked(off, "", "{}")), (1, 0));
+        assert!(review("", off, "{}").settings[0].mark.is_some());
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl AgentFile {
     /// A warning if the file has changed so that the next agent would fail to start.
     pub fn fault(&self) -> Option<String> {
         let (source, text) = &self.read;
-        if std::fs::read_to_string(source).is_ok_and(|now| now == *text) {
+        if disk::read_small_text(source).is_ok_and(|now| now == *text) {
             return None;
         }
         load(source).err()?;
@@ -105,7 +105,7 @@ pub fn state_dir(file: &Path) -> Result<PathBuf, SpecErrors> {
 /// parsed counts as set, so that its errors are reported.
 #[must_use]
 pub fn names_a_host(file: &Path) -> bool {
-    let text = match std::fs::read_to_string(file) {
+    let text = match disk::read_small_text(file) {
         Ok(text) => text,
         Err(error) => return error.kind() != std::io::ErrorKind::NotFound,
     };

@@ -4,7 +4,6 @@
 mod draft;
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -223,7 +222,7 @@ impl Session<'_> {
         let name = |file: &Path| spec::load_despite_errors(file).ok().map(|spec| spec.name);
         let cluster = spec::parse(newest.source.as_ref(), &newest.text).ok().map(|it| it.spec.name);
         for file in files.iter().filter(|file| name(file) == cluster) {
-            let Ok(text) = fs::read_to_string(file) else { continue };
+            let Ok(text) = disk::read_small_text(file) else { continue };
             let is_copy = text == self.base.text || newest.earlier.iter().any(|it| it.text == text);
             let both =
                 spec::load_despite_errors(file).ok().zip(spec::parse(file, &newest.text).ok());

@@ -60,7 +60,7 @@ roles = ["root"]
 "#;
 
 const PROTECT: &str = "
-# Scripts need `--yes` for destructive changes, and an outdated spec is refused.
+# Scripts need `--yes` even for changes that they name, such as `member remove` and `stop`.
 [apply]
 protect = true
 ";
@@ -85,7 +85,7 @@ pub(crate) struct Init {
     /// architecture
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     etcd: Vec<PathBuf>,
-    /// Refuse outdated specs, and destructive changes from scripts without --yes
+    /// Require --yes from scripts even for changes that they name, such as `member remove`
     #[arg(long, conflicts_with = "from")]
     protect: bool,
     /// Keep encrypted backups, the spec and the CA in this object store (s3://BUCKET/PREFIX) or

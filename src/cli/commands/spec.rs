@@ -1,6 +1,6 @@
 //! `spec`: prints the applied spec or an earlier revision, or updates the spec file.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use clap::Args;
 use disk::RealDisk;
@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: &Spec, ui: &mut Ui) -> Result<Outcome, Failur
 }
 
 fn write(file: &Path, applied: &SpecResponse, ui: &mut Ui) -> io::Result<()> {
-    let before = match fs::read_to_string(file) {
+    let before = match disk::read_small_text(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return disk::replace(&RealDisk, &std::path::absolute(file)?, applied.text.as_bytes());
         }

@@ -5,7 +5,7 @@ use agent::StatusReport;
 use host::{MemberState, RaftRole};
 use ops::{
     connect::{self, applied_files, old_agent, options::AgentOptions},
-    invocation::repeated_with,
+    consent::repeated,
     outcome::{Failure, REFUSED},
     planning,
     reporter::Reporter,
@@ -250,7 +250,7 @@ fn undoing(base: u64, applied: &SpecResponse) -> String {
 }
 
 fn outdated(cause: &str, options: &[&str]) -> Failure {
-    let command = repeated_with(&[&["--revert"], options].concat());
+    let command = repeated(&[&["--revert"], options].concat());
     let text = format!(
         "{cause}\nNothing was changed. Update your file, for example with `git pull`. To undo those changes on purpose, run:\n  {command}"
     );
@@ -258,7 +258,7 @@ fn outdated(cause: &str, options: &[&str]) -> Failure {
 }
 
 pub(crate) fn refusal(cause: &str) -> Failure {
-    let command = repeated_with(&["--yes"]);
+    let command = repeated(&["--yes"]);
     Failure::new(REFUSED, format!("{cause}\nNothing was changed. To confirm it, run:\n  {command}"))
 }
 

@@ -23,7 +23,7 @@ pub(super) async fn check(
     if let Some(auth) = &spec.auth {
         let (user, file) = (&auth.user, auth.password_file.display());
         require_root(user, "which `[auth]` in the spec names", users, source).await?;
-        let content = (!local.is_empty()).then(|| std::fs::read_to_string(&auth.password_file));
+        let content = (!local.is_empty()).then(|| disk::read_small_text(&auth.password_file));
         let Some(Ok(content)) = content else {
             reporter.aside(&format!(
                 "note: the manager's password was not checked, because {file} cannot be read from here. On each new host, it must hold the password of user {user:?} in the source"

@@ -10,13 +10,12 @@ use base::{
     v2::{V2Keys, V2Node},
     versions::{Capability, Release},
 };
-use jiff::Timestamp;
-use serde::Deserialize;
 use spec::{Binary, DataPaths};
 
 use super::{error::MigrateError, source::SourceCluster, v2_digest::V2Digest};
 use crate::{
     consent::Consent,
+    endpoints::v2_listing::{self, parse},
     environment::Environment,
     outcome::{Failure, USAGE},
 };
@@ -168,21 +167,8 @@ fn may_have_keys(version: &str) -> bool {
     Release::parse(version).is_none_or(|release| release.can(Capability::V2Keys))
 }
 
-/// A node in a response of API v2.
-#[derive(Deserialize, Default)]
-#[serde(default, rename_all = "camelCase")]
-struct Listed {
-    key: String,
-    value: String,
-    dir: bool,
-    expiration: Option<String>,
-    nodes: Vec<Self>,
-    created_index: u64,
-    modified_index: u64,
-}
-
 async fn listed(source: &SourceCluster) -> Result<Option<V2Keys>, MigrateError> {
-    let cause = match source.page("/v2/keys/?recursive=true").await {
+    let cause = match source.page(v2_listing::PATH).await {
         Ok((401 | 403 | 404, _)) => return Ok(None),
         Ok((200, body)) => match parse(&body) {
             Some(keys) => return Ok(Some(keys)),
@@ -197,29 +183,6 @@ async fn listed(source: &SourceCluster) -> Result<Option<V2Keys>, MigrateError> 
         "cannot list the source's API v2 keys: {cause}. {USE_FILES}, or pass --discard-v2-keys"
     );
     Err(Failure::failed(text).into())
-}
-
-fn parse(body: &str) -> Option<V2Keys> {
-    #[derive(Deserialize)]
-    struct Response {
-        node: Listed,
-    }
-    let mut pending = serde_json::from_str::<Response>(body).ok()?.node.nodes;
-    let mut nodes = Vec::new();
-    while let Some(node) = pending.pop() {
-        let Listed { key, value, dir, created_index, modified_index, .. } = node;
-        let expires_ns = match node.expiration {
-            Some(time) => Some(time.parse::<Timestamp>().ok()?.as_nanosecond().try_into().ok()?),
-            None => None,
-        };
-        let value = (!dir).then_some(value);
-        nodes.push(V2Node { key, value, created_index, modified_index, expires_ns });
-        pending.extend(node.nodes);
-    }
-    // A directory's key is a prefix of those inside it.
-    nodes.sort_by(|one, other| one.key.cmp(&other.key));
-    let index = nodes.iter().map(|node| node.modified_index).max().unwrap_or_default();
-    Some(V2Keys { index, nodes, ..V2Keys::default() })
 }
 
 /// Describes a client's change between two reads. Keys that were due by `now_ns` also expire in the new cluster, and do not count.

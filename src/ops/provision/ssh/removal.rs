@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{
     connect::{self, options::AgentOptions},
+    consent::repeated,
     environment::Environment,
-    invocation::repeated_with,
     outcome::{Failure, Outcome, REFUSED},
     provision::{
         enrol::tokens,
@@ -110,7 +110,7 @@ impl Removal<'_> {
             return Ok(Outcome::Done);
         }
         if !reporter.assumes_yes() && !reporter.confirm("Uninstall?")? {
-            let command = repeated_with(&["--yes"]);
+            let command = repeated(&["--yes"]);
             let text =
                 format!("no host was changed. To uninstall without a prompt, run:\n  {command}");
             return Err(Failure::new(REFUSED, text));
