@@ -43,6 +43,20 @@ pub enum History {
     Dropped,
 }
 
+/// The leases of a composed snapshot.
+#[derive(Debug, Clone, Copy)]
+pub enum Leases<'a> {
+    /// Those of the backup and its deltas. One whose TTL was not recorded gets this many seconds.
+    Recorded {
+        unknown_ttl: i64,
+    },
+    Exactly(&'a [Lease]),
+}
+
+impl Leases<'_> {
+    const DEFAULT: Self = Self::Recorded { unknown_ttl: SUBSTITUTE_TTL };
+}
+
 impl Store {
     /// Like [`Catalog::unpack_at`], but uses only the files of this store.
     pub fn unpack_at(
@@ -88,6 +102,19 @@ impl Catalog {
         history: History,
         to: &Path,
     ) -> io::Result<()> {
+        self.unpack_with_leases(disk, manifest, revision, history, Leases::DEFAULT, to)
+    }
+
+    /// Like [`Catalog::unpack_at`], with another rule for the leases of the deltas.
+    pub fn unpack_with_leases(
+        &self,
+        disk: &dyn Disk,
+        manifest: &Manifest,
+        revision: i64,
+        history: History,
+        leases: Leases<'_>,
+        to: &Path,
+    ) -> io::Result<()> {
         let (id, file) = (manifest.id, disk.open(to, Open::CreateNew)?);
         let written = if revision <= manifest.facts.revision {
             self.read_snapshot(id, Some(&*file)).and_then(|()| file.sync())
@@ -101,10 +128,12 @@ impl Catalog {
                 if_found(disk.remove_file(&path))?;
                 self.read_snapshot(id, Some(&*disk.open(&path, Open::CreateNew)?))?;
                 let base = Base { file: &path, epoch: id.epoch, position };
-                self.advance(disk, base, revision, history, to).inspect_err(|error| {
-                    let stop = error.get_ref().and_then(|it| it.downcast_ref::<ChainEnd>());
-                    stop.into_iter().for_each(|stop| self.note_dead_end(id, stop.reached));
-                })
+                self.advance_with_leases(disk, base, revision, history, leases, to).inspect_err(
+                    |error| {
+                        let stop = error.get_ref().and_then(|it| it.downcast_ref::<ChainEnd>());
+                        stop.into_iter().for_each(|stop| self.note_dead_end(id, stop.reached));
+                    },
+                )
             };
             let (composed, removed) = (composed(), if_found(disk.remove_file(&path)));
             composed.and(removed).map(drop)
@@ -128,17 +157,17 @@ impl Catalog {
         history: History,
         to: &Path,
     ) -> io::Result<()> {
-        self.advance_with_leases(disk, base, until, history, None, to)
+        self.advance_with_leases(disk, base, until, history, Leases::DEFAULT, to)
     }
 
-    /// Like [`Catalog::advance`]. If `leases` are given, the result has exactly those.
+    /// Like [`Catalog::advance`]. It takes another rule for the leases.
     pub fn advance_with_leases(
         &self,
         disk: &dyn Disk,
         base: Base<'_>,
         until: i64,
         history: History,
-        leases: Option<&[Lease]>,
+        leases: Leases<'_>,
         to: &Path,
     ) -> io::Result<()> {
         if let Some(conflict) = self.first_conflict(base.epoch, base.position.revision, until) {
@@ -149,11 +178,22 @@ impl Catalog {
             History::Kept => None,
             History::Dropped => Some(self.superseded(disk, base, until, to)?),
         };
-        let (position, leases) = (base.position, leases.map(<[Lease]>::to_vec));
+        let (leases, unknown_ttl) = match leases {
+            Leases::Recorded { unknown_ttl } => (None, unknown_ttl),
+            Leases::Exactly(leases) => (Some(leases.to_vec()), SUBSTITUTE_TTL),
+        };
+        let position = base.position;
         let revocations =
             if leases.is_some() { Revocations::default() } else { leased_keys(disk, base.file)? };
-        let mut changes =
-            Changes { until, position, leased: BTreeMap::new(), leases, revocations, superseded };
+        let mut changes = Changes {
+            until,
+            position,
+            leased: BTreeMap::new(),
+            leases,
+            unknown_ttl,
+            revocations,
+            superseded,
+        };
         self.rewrite(disk, base, to, &mut changes)?;
         append_digest(disk, to)
     }
@@ -311,6 +351,8 @@ struct Changes {
     /// If set, these replace all other leases.
     leases: Option<Vec<Lease>>,
     revocations: Revocations,
+    /// The TTL for a lease whose own was not recorded.
+    unknown_ttl: i64,
     /// Set with [`History::Dropped`].
     superseded: Option<Superseded>,
 }
@@ -364,7 +406,7 @@ impl Changes {
                 // The later entry wins, so a TTL that any delta knows replaces an unknown one.
                 let recorded = self.leased.values().copied();
                 let unknown = recorded.clone().filter(|it| it.ttl == UNKNOWN_TTL);
-                let unknown = unknown.map(|it| Lease { ttl: SUBSTITUTE_TTL, ..it });
+                let unknown = unknown.map(|it| Lease { ttl: self.unknown_ttl, ..it });
                 let leases = unknown.chain(recorded.filter(|it| it.ttl != UNKNOWN_TTL));
                 let leases = leases.filter(|_| self.leases.is_none());
                 let leases = leases.chain(self.leases.iter().flatten().copied());

@@ -63,7 +63,7 @@ pub use catalog::{
     RevisionRange, Route, StateRange, TimeError,
 };
 pub use chain::runs;
-pub use compose::{Base, History};
+pub use compose::{Base, History, Leases};
 pub use deletion::{Deletion, Reason, StillNeeded};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;

@@ -66,6 +66,8 @@ pub struct RestoreRequest {
     pub discard_v2_keys: bool,
     /// Accept a `from_snapshot` directory that has no v3 data.
     pub v2_only: bool,
+    /// The TTL in seconds for leases whose own was not recorded.
+    pub unknown_lease_ttl: i64,
     /// Do not back up the current state first.
     pub no_backup: bool,
     /// Restore even if the previous restore was of the same state.

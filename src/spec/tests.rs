@@ -62,7 +62,7 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
         .map(|error| error.code)
         .collect();
     let plaintext = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = 'db.example'\n";
-    let open = crate::choices::check(&parse("/c".as_ref(), plaintext).expect("a good spec"), None);
+    let open = choices::check(&parse("/c".as_ref(), plaintext).expect("a good spec"), None);
     seen.extend(open.expect_err("an open choice").diagnostics.iter().map(|error| error.code));
     let unreadable = load(Path::new("/no/such/file")).expect_err("no such file");
     seen.extend(unreadable.diagnostics.iter().map(|error| error.code));
@@ -142,7 +142,7 @@ fn the_local_example_has_the_ports_of_etcds_own_example() {
 fn the_three_host_example_has_the_expected_settings() {
     let loaded = load(&root().join("config/three-hosts.toml")).expect("config/three-hosts.toml");
     assert_eq!(loaded.warnings, []);
-    crate::choices::check(&loaded, None).expect("no open choice");
+    choices::check(&loaded, None).expect("no open choice");
     let spec = loaded.spec;
     assert_eq!(spec.token, "etcd-cluster-conf");
     let third = spec.node("etcd_conf3").expect("the third");

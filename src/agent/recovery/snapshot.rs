@@ -3,7 +3,8 @@
 use std::{io, path::Path, sync::Arc};
 
 use backup::{
-    BackupId, Catalog, History, SUBSTITUTE_TTL, check_storage_version, read_snapshot, set_v2_keys,
+    BackupId, Catalog, History, Leases, SUBSTITUTE_TTL, check_storage_version, read_snapshot,
+    set_v2_keys,
 };
 use base::{shown_transfer, v2::V2Keys};
 use disk::Disk;
@@ -39,23 +40,27 @@ pub struct SnapshotRecipe {
     pub sha256: String,
     pub revision: i64,
     pub discards_v2_keys: bool,
-    /// Always [`SUBSTITUTE_TTL`], which an agent of 1.3 applies only if it is named here.
     pub unknown_lease_ttl: Option<i64>,
 }
 
 impl SnapshotRecipe {
     fn write(&self, catalog: &Catalog, disk: &dyn Disk, to: &Path) -> io::Result<()> {
-        // A command of 1.3 then builds the snapshot itself.
-        if self.unknown_lease_ttl.is_some_and(|it| it != SUBSTITUTE_TTL) {
-            return Err(io::Error::other("this agent does not support --unknown-lease-ttl"));
-        }
         let route = catalog.route_of(self.backup);
         let route = route.filter(|it| it.manifest.snapshot.sha256 == self.sha256);
         let route = route.ok_or_else(|| {
             io::Error::other(format!("the agent finds no copy of backup {}", self.backup))
         })?;
         // The restore compacts all history anyway.
-        catalog.unpack_at(disk, route.manifest, self.revision, History::Dropped, to)?;
+        let leases =
+            Leases::Recorded { unknown_ttl: self.unknown_lease_ttl.unwrap_or(SUBSTITUTE_TTL) };
+        catalog.unpack_with_leases(
+            disk,
+            route.manifest,
+            self.revision,
+            History::Dropped,
+            leases,
+            to,
+        )?;
         check_storage_version(disk, to)?;
         if self.discards_v2_keys {
             set_v2_keys(disk, to, &V2Keys::default())?;

@@ -19,7 +19,7 @@ pub(super) const HEADINGS: &[(&str, &[Heading])] = &[
     ("restore", &[
         ("Choose the state", "id at revision from-snapshot skip-hash-check v2-only"),
         ("Find and decrypt backups, also for a staging copy", "from credentials-file offline-key"),
-        ("Roll the cluster back", "no-backup again allow-weaker-auth discard-v2-keys trust-records skip-space-check"),
+        ("Roll the cluster back", "no-backup again allow-weaker-auth discard-v2-keys unknown-lease-ttl trust-records skip-space-check"),
         ("Undo changes to some keys", "prefix namespace keys overwrite"),
         ("Rebuild a lost cluster", "confirm-old-hosts-gone ssh programs replace-programs copy etcd-sha256 sudo-password-file"),
     ]),

@@ -301,6 +301,7 @@ impl Job<'_> {
             from_snapshot: None,
             discard_v2_keys: false,
             v2_only: false,
+            unknown_lease_ttl: backup::SUBSTITUTE_TTL,
             prefix: None,
             overwrite: false,
             skip_hash_check: false,

@@ -44,12 +44,12 @@ struct RestoreArgs {
     prefix: Vec<Prefix>,
     /// With --prefix: select only the key of that name, and no longer ones
     #[arg(long, requires = "prefix", conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
-    #[arg(conflicts_with_all = ["v2_only", "trust_records", "skip_space_check"])]
+    #[arg(conflicts_with_all = ["v2_only", "unknown_lease_ttl", "trust_records", "skip_space_check"])]
     exact: bool,
     /// Like --prefix, for one Kubernetes namespace with its custom resources
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["no_backup", "again", "ssh", "confirm_lost", "discard_v2_keys"])]
-    #[arg(conflicts_with_all = ["v2_only", "trust_records", "skip_space_check"])]
+    #[arg(conflicts_with_all = ["v2_only", "unknown_lease_ttl", "trust_records", "skip_space_check"])]
     namespace: Option<String>,
     /// With --prefix or --namespace: list every key that differs, before anything is written
     #[arg(long)]
@@ -68,6 +68,9 @@ struct RestoreArgs {
     /// restored cluster has no v3 keys, users or roles
     #[arg(long, requires = "from_snapshot", conflicts_with_all = ["discard_v2_keys", "prefix"])]
     v2_only: bool,
+    /// The TTL for leases whose own the deltas could not record [default: 1h]
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["prefix", "from_snapshot"], value_parser = lease_ttl)]
+    unknown_lease_ttl: Option<i64>,
     /// Do not back up the current state first
     #[arg(long)]
     no_backup: bool,
@@ -115,6 +118,14 @@ impl RestoreArgs {
     }
 }
 
+/// Parses a TTL into seconds.
+fn lease_ttl(text: &str) -> Result<i64, String> {
+    let ttl = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let seconds =
+        i64::try_from(ttl.as_secs()).ok().filter(|it| (1..backup::UNKNOWN_TTL).contains(it));
+    seconds.ok_or_else(|| "a TTL must be between 1s and 285 years, for example 10m".to_owned())
+}
+
 impl Convert for RestoreArgs {
     type Target = RestoreRequest;
 
@@ -134,6 +145,7 @@ impl Convert for RestoreArgs {
             skip_hash_check: self.skip_hash_check,
             discard_v2_keys: self.discard_v2_keys,
             v2_only: self.v2_only,
+            unknown_lease_ttl: self.unknown_lease_ttl.unwrap_or(backup::SUBSTITUTE_TTL),
             no_backup: self.no_backup,
             again: self.again,
             trust_records: self.trust_records,

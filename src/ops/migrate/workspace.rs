@@ -194,7 +194,14 @@ impl Workspace {
         let deltas = backup::ListedLocation::list(self.deltas.store())?;
         let base = Base { file: &file, epoch: EPOCH, position };
         let catalog = Catalog::new(vec![deltas]);
-        catalog.advance_with_leases(disk, base, until, History::Dropped, Some(leases), &part)?;
+        catalog.advance_with_leases(
+            disk,
+            base,
+            until,
+            History::Dropped,
+            backup::Leases::Exactly(leases),
+            &part,
+        )?;
         self.finish()
     }
 

@@ -24,7 +24,7 @@ impl<'a> Job<'a> {
             sha256: point.manifest.snapshot.sha256.clone(),
             revision: point.state.revision,
             discards_v2_keys: self.arguments.discard_v2_keys,
-            unknown_lease_ttl: Some(backup::SUBSTITUTE_TTL),
+            unknown_lease_ttl: Some(self.arguments.unknown_lease_ttl),
         };
         serde_json::to_string(&recipe).expect("a struct of strings and numbers is valid JSON")
     }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use backup::{
-    History, WatchedDisk, check_storage_version, copy_as_snapshot, seal_database, set_v2_keys,
-    write_empty_snapshot,
+    History, Leases, WatchedDisk, check_storage_version, copy_as_snapshot, seal_database,
+    set_v2_keys, write_empty_snapshot,
 };
 use base::v2::V2Keys;
 use disk::{Disk as _, Open};
@@ -124,7 +124,8 @@ impl<'a> Job<'a> {
             };
             // The restore compacts all history anyway.
             let unpack = |disk: &WatchedDisk, to: &Path| {
-                catalog.unpack_at(disk, manifest, revision, History::Dropped, to)
+                let leases = Leases::Recorded { unknown_ttl: self.arguments.unknown_lease_ttl };
+                catalog.unpack_with_leases(disk, manifest, revision, History::Dropped, leases, to)
             };
             let file = reporter.during(detail, || self.in_scratch(manifest.snapshot.bytes, unpack));
             reporter.clear();

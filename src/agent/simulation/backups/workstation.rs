@@ -182,6 +182,7 @@ pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
         skip_hash_check: false,
         discard_v2_keys: false,
         v2_only: false,
+        unknown_lease_ttl: backup::SUBSTITUTE_TTL,
         no_backup: false,
         again: true,
         trust_records: true,

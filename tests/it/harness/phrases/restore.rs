@@ -46,7 +46,7 @@ pub(crate) const QUOTA_REMEDY: &str = "raises it again: then run `etcd-manager d
 /// The arguments of the first command that a refusal prints on a line of its own. None may be quoted.
 pub(crate) fn advised(output: &str) -> Result<Vec<&str>> {
     let command = output.lines().find_map(|line| line.strip_prefix("  etcd-manager "));
-    Ok(command.with_context(|| format!("no command in: {output}"))?.split(' ').collect())
+    Ok(command.with_context(|| output.to_owned())?.split(' ').collect())
 }
 
 pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {

@@ -78,10 +78,11 @@ async fn soak_a_revoked_lease_stays_revoked_and_an_export_limits_an_unknown_ttl(
         managed.ended(&["backup", "export", "at.db", "--revision", &revision], 0)?;
         let exported = std::fs::read(managed.root().join("at.db"))?;
 
-        for source in [["--revision", revision.as_str()], ["--from-snapshot", "at.db"]] {
-            managed.ended(&[&["restore", "--again", "--confirm=it"][..], &source].concat(), 0)?;
+        let limited = ["--revision", revision.as_str(), "--unknown-lease-ttl=10m"];
+        for (source, ttl) in [(&limited[..], 600), (&["--from-snapshot", "at.db"], 3600)] {
+            managed.ended(&[&["restore", "--again", "--confirm=it"][..], source].concat(), 0)?;
             let mut api = Api::lazy(url)?;
-            for (id, expected) in [(KNOWN, GRANTED), (UNKNOWN, 3600), (REVOKED, 0)] {
+            for (id, expected) in [(KNOWN, GRANTED), (UNKNOWN, ttl), (REVOKED, 0)] {
                 let lease = api
                     .lease
                     .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })
