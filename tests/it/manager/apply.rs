@@ -224,7 +224,7 @@ fn a_removed_member_is_never_restarted() -> Result<()> {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn non_local_listen_address_is_rejected_before_any_change() -> Result<()> {
-    let managed = Managed::new(1, "")?;
+    let managed = Managed::new(1, "[tls]\nmode = \"off\"\n")?;
     let good = std::fs::read_to_string(managed.spec())?;
     let port = managed.ports[0].1.number();
     let line = format!("listen-peer-urls = [\"http://192.0.2.9:{port}\"]");

@@ -289,6 +289,8 @@ fn users_and_their_permissions_outlive_a_recovery_and_a_restore() -> Result<()> 
     managed.ended(&["backup", "create"], 0)?;
     managed.ended(&["backup", "export", "saved.db"], 0)?;
     ctl::ok(Version::V35, &managed.endpoints(), &["--user=root:secret", "user", "delete", "ann"])?;
-    managed.ended(&["restore", "--from-snapshot", "saved.db", "--confirm", "it"], 0)?;
+    let restore = ["restore", "--from-snapshot", "saved.db", "--confirm", "it"];
+    managed.ended(&restore, 5)?;
+    managed.ended(&[&restore[..], &["--allow-weaker-auth"]].concat(), 0)?;
     wait::until_blocking(SOON, "each member knows them", all_know_them)
 }

@@ -83,9 +83,11 @@ impl Machine {
         })
     }
 
+    /// Returns the plan, which announces any deletions.
     fn apply(&self, settings: &str) -> Result<String> {
         self.managed.write_spec(settings)?;
-        self.managed.ended(&["apply"], 0)
+        let plan = self.managed.ended(&["plan"], 0)?;
+        self.managed.ended(&["apply"], 0).map(|_| plan)
     }
 }
 

@@ -28,7 +28,6 @@ fn has_log_lines(screen: &str) -> bool {
 fn top_shows_the_cluster_and_outlives_its_agent() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, "")?;
     hosts.apply()?;
-    hosts.shows = Some(hosts.person("bob"));
     assert_eq!(hosts.run(&["top"])?.code, 2, "there is no terminal");
     let tmux = Tmux::open(&mut hosts)?;
     tmux.enter("em top --agent 10.0.34.15; echo exit=$?")?;
