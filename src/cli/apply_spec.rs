@@ -96,10 +96,12 @@ pub(crate) async fn apply_loaded(
         return Err(refusal);
     }
     let applied = connect::applied_spec(&mut agent, "").await?;
-    let (compared, contact) = match &applied {
+    let (compared, contact) = if let Some(it) = &applied {
         // A plain apply must not end the way back to an earlier build.
-        Some(it) => (confirm::before_apply(&mut agent, it, &loaded, ui).await?, Contact::Reading),
-        None => (None, Contact::Changing),
+        (confirm::before_apply(&mut agent, it, &loaded, ui).await?, Contact::Reading)
+    } else {
+        confirm::before_first_apply(&mut agent, &loaded, ui).await?;
+        (None, Contact::Changing)
     };
     applied_files::remember(&loaded, applied.as_ref());
     let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);

@@ -45,7 +45,8 @@ pub struct Risk {
 }
 
 impl Risk {
-    pub(crate) fn destructive(setting: impl Into<String>, text: impl Into<String>) -> Self {
+    #[must_use]
+    pub fn destructive(setting: impl Into<String>, text: impl Into<String>) -> Self {
         Self { mark: Mark::Destructive, text: text.into(), asks: true, setting: setting.into() }
     }
 

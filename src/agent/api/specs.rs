@@ -5,7 +5,10 @@ mod missing_binaries;
 use std::sync::Arc;
 
 use control::{ControlState, Leadership};
-use plan::{Fact, NoteKind, Observation, Plan, view::MissingBinary};
+use plan::{
+    Fact, NoteKind, Observation, Plan,
+    view::{MissingBinary, Risk},
+};
 use spec::{
     Ancestry, ApplyOptions, ClusterSpec, Goal, Loaded,
     redaction::{self, ChangeFilter},
@@ -25,6 +28,8 @@ use crate::{
     requests::{error::SpecRefusal, load_draft, moved_nodes, protection},
     spec_watch,
 };
+
+const IGNORES_BACKUPS: &str = "creates an empty cluster instead of restoring an earlier one";
 
 pub(super) async fn plan(
     cluster: &Arc<AgentContext>,
@@ -52,9 +57,12 @@ pub(super) async fn plan(
     })?;
     check_not_ejected(&state, &loaded.spec)?;
     let mut backup_notes = backups::check(cluster, &loaded.spec, asks_programs).await?;
-    if asks_programs {
-        backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
-    }
+    let earlier = if asks_programs {
+        backups::earlier_backups(cluster, &loaded.spec).await
+    } else {
+        String::new()
+    };
+    backup_notes += &earlier;
     let version = moved_nodes::check(cluster, &loaded).await;
     let version = version.map_err(precondition)?;
     let known = cluster.control.all_understand_soon(version).await;
@@ -65,6 +73,10 @@ pub(super) async fn plan(
     }
     let mut review = protection::review(&state, &loaded, &plan, &observation);
     review.missing_binaries = missing;
+    // `destroy` has already named that loss.
+    if !earlier.is_empty() && state.destroyed.is_none() {
+        review.risks.push(Risk::destructive("backup.to", IGNORES_BACKUPS));
+    }
     match backups::retention_risks(cluster, &loaded.spec).await {
         Some(risks) if risks.is_empty() => {
             backup_notes += "The new retention deletes no backup now.\n";

@@ -88,6 +88,25 @@ pub(crate) async fn before_apply(
     Ok((is_protected(applied) || is_confirmed).then_some(applied.revision))
 }
 
+/// Obtains consent before a first spec creates an empty cluster where backups of an earlier one are.
+pub(crate) async fn before_first_apply(
+    agent: &mut AgentClient<Channel>,
+    loaded: &Loaded,
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    if ui.assumes_yes() || loaded.spec.backup.is_none() {
+        return Ok(());
+    }
+    // The apply itself reports why there is no plan.
+    let Ok(plan) = plan_of(agent, loaded).await else { return Ok(()) };
+    let risks = Vec::from_iter(PlanView::parse(&plan.json).risks.into_iter().map(|it| it.text));
+    if risks.is_empty() {
+        return Ok(());
+    }
+    ui.error(&plan.text);
+    require(&format!("Create cluster {}?", loaded.spec.name), ui)
+}
+
 /// Refuses or asks as [`before_apply`] does, before a host or a file is changed.
 pub(crate) async fn before_setup(
     agent: &mut AgentClient<Channel>,

@@ -222,7 +222,7 @@ async fn restore_completes_without_credentials_for_the_restored_cluster() -> Res
 }
 
 #[test]
-fn a_first_apply_names_the_backups_of_an_earlier_cluster() -> Result<()> {
+fn a_first_apply_does_not_pass_over_the_backups_of_an_earlier_cluster() -> Result<()> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
     old.ended(&["apply"], 0)?;
     put(&old, 0..3)?;
@@ -237,7 +237,8 @@ fn a_first_apply_names_the_backups_of_an_earlier_cluster() -> Result<()> {
         command.map(str::to_owned).with_context(|| format!("a restore command in {output}"))
     };
     let planned = advice(&new.ended(&["plan"], 0)?)?;
-    assert_eq!(advice(&new.ended(&["apply"], 0)?)?, planned);
+    let refused = new.run_program(&crate::harness::oracle::manager(), &["apply"], &[])?;
+    assert_eq!((refused.code, advice(&refused.err)?), (5, planned.clone()));
     new.ended(&[planned.split(' ').collect(), vec!["--confirm", "it"]].concat(), 0)?;
     ensure_safety_eq!(kept(&new)?, 3);
     Ok(())
