@@ -60,6 +60,7 @@ add_deltas() {
 
 start 1 2 3
 expect 0 init prod 10.0.0.{1,2,3} --auth
+sed -i 's/^metrics = .*/metrics = ":2377"/' "$home/cluster.toml"
 expect 0 apply --ssh root
 expect 0 user add app --prefix /app/
 expect 0 backup create

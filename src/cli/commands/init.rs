@@ -307,9 +307,10 @@ compact-percent = 60
 [supervise]
 restart-hung-after = "1m"
 
-# Prometheus metrics at http://HOST:2377/metrics, without authentication.
+# The agents' metrics name users and backup destinations, and need no authentication. To let
+# Prometheus reach them at http://HOST:2377/metrics, change the value to ":2377".
 [agent]
-metrics = ":2377"
+metrics = "127.0.0.1:2377"
 "#
     );
     for (number, host) in (1..).zip(hosts) {
@@ -375,6 +376,7 @@ mod tests {
             assert_eq!(spec.etcd_version, base::versions::NodeVersion::ALL.last().copied());
             assert!(spec.nodes.iter().map(|node| &node.host).eq(&hosts));
             assert!(spec.backup.unwrap().verify && spec.space.auto && spec.pki.is_some());
+            assert!(spec.running.metrics.unwrap().on("10.0.0.1".parse().ok()).ip().is_loopback());
             assert!(!spec.dir.starts_with("/var/lib/etcd-manager/agent"));
         }
     }

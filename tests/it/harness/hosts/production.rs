@@ -3,7 +3,7 @@
 //!
 //! Each host has its own files and programs, and its node runs as the user `etcd`. Commands run on
 //! the workstation, through the context that `init` saved. The spec differs from the one that
-//! `init` writes only in [`TIMERS`], [`BALLAST`], the bcrypt cost, the server and
+//! `init` writes only in [`TIMERS`], [`BALLAST`], [`METRICS`], the bcrypt cost, the server and
 //! [`Profile::settings`].
 
 use std::{fs, path::PathBuf};
@@ -27,6 +27,9 @@ const TIMERS: &str = "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nafter = 
     [backup]\ndelta-every = \"2s\"\n";
 /// In /dev/shm, the default size would make the kernel clear 256 MiB of memory for each host.
 const BALLAST: &str = "[space]\nballast = 1048576\n";
+
+/// The edit with which the handbook sets up monitoring.
+const METRICS: &str = "agent.metrics = ':2377'";
 
 /// The `etcdctl` commands that enable authentication. The user `app` may read and write all keys.
 const ACCOUNTS: [&[&str]; 8] = [
@@ -235,6 +238,7 @@ impl Hosts {
         let mut spec = production.initial.clone();
         merge_text(&mut spec, TIMERS)?;
         merge_text(&mut spec, BALLAST)?;
+        merge_text(&mut spec, METRICS)?;
         if production.server == Kind::Real33 {
             // This version can neither restrict its peers nor set the bcrypt cost.
             merge_text(&mut spec, "tls.restrict-peers = false")?;
