@@ -38,6 +38,7 @@ const SETTINGS: &str = r#"
 etcd-version = "3.7"
 [tls]
 mode = "managed"
+renew = true
 restrict-peers = true
 [backup]
 to = "backups"

@@ -10,6 +10,7 @@ use std::{
 pub use agent::rebuild_check::secrets;
 use bucket::{Selection, Variables};
 use disk::Disk;
+use pki::store::AUTHORITY;
 use spec::ClusterSpec;
 
 use crate::outcome::Failure;
@@ -108,7 +109,10 @@ pub fn is_copy(file: &Path) -> bool {
 
 /// Whether all nodes run on this machine, without enrolled agents.
 pub fn is_single_machine(spec: &ClusterSpec) -> bool {
-    spec.renewal.is_none() && host::remote_hosts(spec).is_empty()
+    // After `pki init`, the nodes read their certificates from the CA's own directory.
+    let is_local = |pki: &PathBuf| pki.join(AUTHORITY).is_dir() && !pki.join("tokens").exists();
+    (spec.renewal.is_none() || spec.pki.as_ref().is_some_and(is_local))
+        && host::remote_hosts(spec).is_empty()
 }
 
 pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {

@@ -18,6 +18,16 @@ fn plan(dir: &TempDir, text: &str, destination: &str) -> Result<BackupSetup, Set
 }
 
 #[test]
+fn a_single_machine_with_its_own_ca_keeps_its_key_next_to_the_spec() {
+    let dir = TempDir::new().unwrap();
+    RealDisk.create_dir_all(&dir.path().join("pki/ca")).unwrap();
+    let text = "[cluster]\nname = 'c'\n[tls]\nmode = 'managed'\nrenew = true\n\
+        [[node]]\nname = 'n'\nhost = '127.0.0.1'\n";
+    let backup = plan(&dir, text, "/mnt/nas").unwrap().after.spec.backup.unwrap();
+    assert_eq!(backup.key_file.unwrap().parent(), Some(dir.path()));
+}
+
+#[test]
 fn a_repeated_setup_keeps_its_keys_and_its_spec() {
     for backup in ["", "[backup]\nto = '/b' # mine\n", "[backup]\nto = ['/b', 's3://b/x/']\n"] {
         let (dir, text) = (TempDir::new().unwrap(), format!("{SPEC}{backup}"));

@@ -165,3 +165,20 @@ fn members_of_3_4_are_not_upgraded_one_by_one_while_certificates_name_users() ->
     assert_eq!(managed.status()?["members"][0]["version"], Version::V35.number());
     Ok(())
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
+fn a_new_ca_turns_on_the_protections_that_the_spec_leaves_open() -> Result<()> {
+    let managed = Managed::new(1, "")?;
+    let text = std::fs::read_to_string(managed.spec())?;
+    std::fs::write(managed.spec(), text + MANAGED)?;
+    managed.ended(&["check"], 3)?;
+    managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
+    managed.ended(&["check"], 0)?;
+    let variables = managed.ended(&["env", "n1"], 0)?;
+    for name in ["ETCD_PEER_CERT_ALLOWED_HOSTNAME", "ETCD_CLIENT_CRL_FILE"] {
+        ensure!(variables.contains(name), "{variables}");
+    }
+    ensure!(managed.root().join("pki/hosts/127.0.0.1/crl.der").exists());
+    Ok(())
+}
