@@ -389,7 +389,7 @@ pub(crate) const KEYS: &[Key] = &[
         "Size limit for the cluster's backups and deltas in each destination, including object stores. The oldest are deleted first."),
     key(Table::Backup, "max-local-bytes", 19, BACKUP_BYTES, "none",
         "Like `max-bytes`, but only for the directories in `to`. Object stores keep their backups."),
-    key(Table::Backup, "fit-disk", 19, Kind::Switch, "`true` without `to`, otherwise `false`",
+    key(Table::Backup, "fit-disk", 19, Kind::Switch, "`false`, or `true` without `to`",
         "Whether a host deletes older backups when their disk has no space for the next backup or a restore. Copies that are also off the host go first. See docs/backups/disk-budget.md."),
     key(Table::Space, "auto", 10, Kind::Switch, "`false`",
         "Whether the agents manage disk space: they defragment members, clear an exhausted space quota and keep a ballast file. See docs/changes/space.md."),

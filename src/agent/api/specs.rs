@@ -57,11 +57,10 @@ pub(super) async fn plan(
     })?;
     check_not_ejected(&state, &loaded.spec)?;
     let mut backup_notes = backups::check(cluster, &loaded.spec, asks_programs).await?;
-    let earlier = if asks_programs {
-        backups::earlier_backups(cluster, &loaded.spec).await
-    } else {
-        String::new()
-    };
+    let mut earlier = String::new();
+    if asks_programs {
+        earlier = backups::earlier_backups(cluster, &loaded.spec).await;
+    }
     backup_notes += &earlier;
     let version = moved_nodes::check(cluster, &loaded).await;
     let version = version.map_err(precondition)?;

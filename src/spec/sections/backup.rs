@@ -333,8 +333,6 @@ mod tests {
     #[test]
     fn missing_invalid_and_overlapping_destinations_are_refused() {
         for (lines, code) in [
-            ("every = \"1h\"", Code::MissingKey),
-            ("", Code::MissingKey),
             ("to = []", Code::MissingKey),
             ("to = \"b\"\ninclude-ca = true", Code::MissingKey),
             ("to = \"ftp://host/etcd\"", Code::OutOfRange),

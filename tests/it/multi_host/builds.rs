@@ -161,6 +161,8 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     exchange(&mut hosts, first, Build::This)?;
     let_lead(&mut hosts, leader)?;
     everything_works(&hosts, released, (leader, first), 6000)?;
+    let has_default_backups = hosts.status_of(first)?["backup"].is_object();
+    ensure!(release == Release::Oldest || !has_default_backups, "they wait for the last agent");
     if release == Release::Oldest {
         let builds = reported(&hosts, first)?.context("the group is mixed")?;
         ensure!(builds.contains(&format!("on {}", netns::address(first))), "{builds}");
@@ -177,7 +179,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     hosts.await_converged(first)?;
     // A downgrade works as long as the log holds nothing that the release does not understand.
     exchange(&mut hosts, first, released)?;
-    finish_upgrade(&mut hosts, first)?;
+    finish_upgrade(&mut hosts, release, first)?;
     hosts.await_converged(18)?;
     if release == Release::Oldest {
         downgrade_is_refused(&mut hosts, first)?;
@@ -187,7 +189,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
 }
 
 /// Upgrades every agent, then restarts the nodes.
-fn finish_upgrade(hosts: &mut Hosts, first: u8) -> Result<()> {
+fn finish_upgrade(hosts: &mut Hosts, release: Release, first: u8) -> Result<()> {
     for number in hosts.numbers.clone() {
         exchange(hosts, number, Build::This)?;
     }
@@ -196,9 +198,15 @@ fn finish_upgrade(hosts: &mut Hosts, first: u8) -> Result<()> {
         ensure!(reported.is_none(), "{reported:?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    hosts.write_spec(&flags(7000))?;
+    // The oldest nodes serve no snapshot, so the backup before their upgrade would fail.
+    let has_backups = release != Release::Oldest;
+    hosts.write_spec(
+        &(flags(7000) + if has_backups { "" } else { "[backup]\nenabled = false\n" }),
+    )?;
     // The agents may not have elected a leader yet.
-    wait::until_blocking(SOON, "the last apply", || hosts.apply())
+    wait::until_blocking(SOON, "the last apply", || hosts.apply())?;
+    assert_eq!(hosts.status_of(first)?["backup"].is_object(), has_backups);
+    Ok(())
 }
 
 /// R13: an agent is not sent an entry that it cannot read, and exits if it finds one.
@@ -214,13 +222,13 @@ fn a_new_feature_waits_for_the_last_agent_and_then_prevents_a_downgrade() -> Res
         let_lead(&mut hosts, number)?;
         refuses_what_is_new(&hosts, (leader, first))?;
     }
-    finish_upgrade(&mut hosts, first)?;
+    finish_upgrade(&mut hosts, Release::Oldest, first)?;
     downgrade_is_refused(&mut hosts, first)
 }
 
 /// Once the spec has a key that the oldest release does not know, its agent exits and leaves its node running.
 fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
-    hosts.write_spec(&new_keys(7000))?;
+    hosts.write_spec(&(new_keys(7000) + "[backup]\nenabled = false\n"))?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(first)?);
     let (code, output) = hosts.exchange_in_vain(first, OLDEST)?;

@@ -211,7 +211,7 @@ async fn nothing_is_pruned_after_a_failure_or_for_an_emptied_cluster() -> Result
     let listed = shell.says(0, "etcd-manager backup list --from b", "restorable: epoch 1")?;
     ensure!(!listed.contains("warning"), "{listed}");
     let undo = "etcd-manager restore --endpoints $URL --prefix /app/ --from b --yes";
-    shell.says(5, undo, phrases::backup::MAY_HAVE_LOST_DATA)?;
+    shell.says(5, undo, "-e3-r4\n")?;
     let refused = shell.says(5, "etcd-manager backup export e.db --from b", "-e3-r4\n")?;
     let export = phrases::restore::advised(&refused)?.join(" ");
     shell.says(0, &format!("etcd-manager {export}"), "keys: 3")?;

@@ -83,6 +83,11 @@ pub(super) async fn replace(job: &mut Job<'_>, record: &Offboarding) -> Result<(
     if let Some(context) = found.context.iter().find(|it| saved_key::get(&it.name).is_some()) {
         saved_key::set(&context.name, Some(&key_file))?;
     }
+    // The command names the new keys, but not an edit that someone has made since its last run.
+    let changed = spec::settings::differing(&applied.text, &after.text);
+    if changed.iter().all(|key| ["backup.recipients", "backup.key-file"].contains(&key.as_str())) {
+        crate::ui::confirm::allow_edit(&after, job.ui);
+    }
     let ssh = ssh.iter().flat_map(|user| ["--ssh", user]);
     job.step(&Vec::from_iter(std::iter::once("apply").chain(ssh))).await?;
     // The apply only warns if it cannot store the CA.

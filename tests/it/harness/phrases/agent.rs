@@ -82,7 +82,7 @@ pub(crate) fn spec_differs(host: impl Display) -> String {
 }
 
 pub(crate) fn spec_file_removes(node: impl Display) -> String {
-    format!("removes member {node}")
+    format!("member {node}, and archives its data")
 }
 
 pub(crate) fn spec_file_behind(own: impl Display, applied: impl Display) -> String {

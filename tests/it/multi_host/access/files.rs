@@ -14,7 +14,8 @@ const NAMES: [&str; 4] = ["file", "missing", "link", "file/below"];
 fn refusal(hosts: &Hosts, user: &str, file: &str) -> Result<String> {
     let mut spec: toml::Table = fs::read_to_string(hosts.spec())?.parse()?;
     let tls = format!(
-        "mode = 'files'\ncert-file = '{file}'\nkey-file = '{file}'\ntrusted-ca-file = '{file}'"
+        "mode = 'files'\ncert-file = '{file}'\nkey-file = '{file}'\ntrusted-ca-file = '{file}'\n\
+         restrict-peers = false"
     );
     spec.insert("tls".to_owned(), tls.parse::<toml::Table>()?.into());
     let (text, source) = (toml::to_string(&spec)?, hosts.spec().display().to_string());

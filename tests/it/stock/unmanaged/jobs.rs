@@ -40,7 +40,7 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     shell.run(0, &job)?;
     let earlier = format!("--id {}", good["id"].as_str().context("id")?);
     shell.says(1, &verify, &earlier)?;
-    shell.says(0, &format!("{UNDO} --from b --key-file k"), &earlier)?;
+    shell.says(5, &format!("{UNDO} --from b --key-file k"), &format!("{earlier}\n"))?;
     let source = format!("--from b --key-file k {earlier}");
     let plan =
         format!("{UNDO}a --prefix /app/c {source} --keys --dry-run 2>/dev/null | grep ^create");
