@@ -24,6 +24,7 @@ use wire::agentpb::{ApplyRequest, HelloRequest};
 use crate::{
     certificates::names,
     options::TIMEOUT_DEFAULT,
+    removed_users::withdraw_access,
     ui::{Ui, confirm},
 };
 
@@ -104,6 +105,7 @@ pub(crate) async fn apply_loaded(
         (None, Contact::Changing)
     };
     applied_files::remember(&loaded, applied.as_ref());
+    let is_edit = ui.edited_spec.as_ref() == Some(&loaded.digest);
     let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
     let request = ApplyRequest {
         source: source(&loaded),
@@ -129,6 +131,10 @@ pub(crate) async fn apply_loaded(
             .await;
         Box::pin(ca_archive::send::update(&mut agent, &loaded.spec, environment, ui)).await;
         Box::pin(digests::record_reported(&mut agent, &loaded.spec, &*environment.disk, ui)).await;
+        // `user remove` and `user rotate` do that themselves, and also know the local files.
+        if let Some(before) = applied.as_ref().filter(|_| !is_edit) {
+            Box::pin(withdraw_access(&mut agent, before, &loaded.spec, how.output, ui)).await?;
+        }
     }
     old_agent::check(&mut agent, &loaded.spec, outcome).await
 }

@@ -19,6 +19,7 @@ mod generation;
 mod local_audit;
 mod options;
 mod overview;
+mod removed_users;
 mod requests;
 mod restarts;
 mod revisions;

@@ -52,7 +52,7 @@ pub(crate) struct Ui {
     /// The digest of a spec that may resemble an earlier revision on purpose.
     reverting_spec: Option<String>,
     /// The digest of a spec whose changes the command line names, as in `member remove n3`.
-    edited_spec: Option<String>,
+    pub(crate) edited_spec: Option<String>,
     /// Redacts the progress of the next request.
     secrets: spec::redaction::ChangeFilter,
     /// The cluster whose SSH user the agents' advice should name; empty if it is unknown.
@@ -287,7 +287,8 @@ impl Reporter for Ui {
             Some(name) if name == cluster => return Ok(()),
             Some(name) => format!("{name:?} is not the cluster's name; nothing was changed"),
             None => {
-                format!("nothing was changed; pass `--confirm NAME` to {action} without a prompt")
+                let command = ops::consent::repeated(&["--confirm", cluster]);
+                format!("nothing was changed. To {action} without a prompt, run:\n  {command}")
             }
         };
         Err(Failure::new(REFUSED, text))

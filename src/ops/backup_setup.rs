@@ -284,7 +284,7 @@ impl BackupSetup {
                     ("a file with only the hosts' keys and paths,", "FILE")
                 };
                 let text = format!(
-                    "{file} does not work for {url}: {error}\nNothing was changed. Correct the file. If only the hosts can reach the store, install {what} untested:\n  etcd-manager apply {} --copy {copy}={path}",
+                    "{file} does not work for {url}: {error}\nNothing was changed. Correct the file, or omit --credentials-file to keep the present one. If only the hosts can reach the store, install {what} untested:\n  etcd-manager apply {} --copy {copy}={path}",
                     ssh_user::option(&before.name)
                 );
                 return Err(Failure::new(REFUSED, text));

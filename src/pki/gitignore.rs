@@ -31,7 +31,9 @@ pub fn add(path: &Path) {
 /// Like [`add`], but only below the working directory or in a repository.
 pub fn add_if_near(path: &Path) {
     let here = std::env::current_dir().ok().filter(|here| here.parent().is_some());
-    if here.is_some_and(|here| path.canonicalize().is_ok_and(|it| it.starts_with(here))) {
+    // The file need not exist yet.
+    let dir = std::path::absolute(path).ok().and_then(|it| it.parent()?.canonicalize().ok());
+    if here.zip(dir).is_some_and(|(here, dir)| dir.starts_with(here)) {
         add(path);
     } else {
         add_in_repository(path);

@@ -225,7 +225,9 @@ fn account_changes<'a>(old: &'a Accounts, new: &Accounts) -> Vec<(&'a str, &'a s
 fn lost_access((change, name): (&str, &str)) -> Option<Risk> {
     let (user, role) = (format!("user.{name}"), format!("role.{name}"));
     Some(match change {
-        "delete-user" => loss(user, format!("deletes user {name}")),
+        "delete-user" => {
+            loss(user, format!("deletes user {name}, whose credentials then stop working"))
+        }
         "set-password" => loss(user, format!("changes the password of user {name}")),
         "revoke-role" => loss(user, format!("takes a role from user {name}")),
         "revoke" | "restrict" => loss(role, format!("reduces the access of role {name}")),

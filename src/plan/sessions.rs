@@ -19,7 +19,7 @@ pub fn remaining_watches(observation: &Observation, has_older_agents: bool) -> O
         None => true,
     })?;
     Some(format!(
-        "warning: open watches on {names} may keep the removed access until a restart, because stock etcd checks only new watches\n`user remove` does that itself. After any other command, run: etcd-manager restart --all"
+        "warning: open watches on {names} may keep the removed access until a restart, because stock etcd checks only new watches\nUnless this command restarts them next, run: etcd-manager restart --all"
     ))
 }
 

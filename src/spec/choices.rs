@@ -23,6 +23,8 @@ use crate::{
 };
 
 const GATEWAY: &str = "enable-grpc-gateway";
+const UNLIMITED_LOSS: &str =
+    "an automatic recovery can lose acknowledged writes, and the spec names no limit";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Choice {
@@ -160,7 +162,7 @@ impl Choice {
         let (reason, protect, otherwise) = match self {
             Self::Tls => (
                 "this node would serve plaintext on the network",
-                "turn on TLS (docs/access/tls.md)",
+                "for a new cluster, add `mode = \"managed\"` under [tls] and run `etcd-manager pki init --file SPEC`; for a running one, see docs/access/tls.md",
                 "To use plaintext",
             ),
             Self::PeerPort => (
@@ -197,8 +199,13 @@ impl Choice {
                 "create the keys with `etcd-manager backup setup URL`",
                 "To store backups unencrypted",
             ),
+            Self::LossLimit if spec.auto_recovery_obstacle().is_some() => (
+                UNLIMITED_LOSS,
+                "stock etcd cannot bound that loss, so add `max-loss = \"any\"` under [recovery] to accept it",
+                "To replace single members only",
+            ),
             Self::LossLimit => (
-                "an automatic recovery can lose acknowledged writes, and the spec names no limit",
+                UNLIMITED_LOSS,
                 "add `max-loss = 0` under [recovery] to allow only recoveries that lose nothing",
                 "To recover also after most disks are lost",
             ),

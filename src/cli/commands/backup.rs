@@ -308,6 +308,10 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         if served.is_none_or(|served| served > revision) {
             latest::confirm(&backups, &export.selector, point, false, ui)?;
         }
+        // An interrupted export leaves a part of the file, so that is ignored beforehand.
+        if !out.exists() {
+            pki::gitignore::add_if_near(out);
+        }
         let written = ui
             .quiet_step(&format!("Exporting revision {revision}"))
             .metered(&environment.meter, |_| {
@@ -320,7 +324,6 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
             _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
         })
     })?;
-    pki::gitignore::add_if_near(&export.out);
     for fault in fault_lines(&backups.catalog) {
         ui.warning(&format!("used other files because of {fault}"));
     }

@@ -121,6 +121,9 @@ impl Session<'_> {
         let outcome = ui.follow_apply(lines, output).await?;
         if outcome.code() == OK {
             Box::pin(names::update(&self.base, &edited.spec, environment, ui)).await?;
+            let (agent, spec) = (&mut self.agent, &edited.spec);
+            Box::pin(crate::removed_users::withdraw_access(agent, &self.base, spec, output, ui))
+                .await?;
         }
         Ok(outcome)
     }

@@ -199,7 +199,8 @@ fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outc
         );
         return Err(Failure::new(REFUSED, text));
     }
-    let mut spec = found.spec;
+    // The spec in the current directory is matched with the PKI directory only once that exists.
+    let mut spec = init.location.find_for_new()?.spec;
     if let Some(spec) = spec.as_mut().filter(|_| !store.authority_file().exists()) {
         protect(spec, ui)?;
     }

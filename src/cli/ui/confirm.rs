@@ -152,7 +152,13 @@ pub(crate) fn check_unapplied(
     if risks.is_empty() || ui.assumes_yes() || ui.can_ask() {
         return Ok(());
     }
-    Err(refusal(&listed(&own.spec.name, &risks)))
+    let (file, risks) = (own.spec.source.display(), risks.join("\n  - "));
+    let text = format!(
+        "{file} has unapplied edits, which this command would apply too. That:\n  - {risks}\n\
+         Nothing was changed. Review them with `etcd-manager plan {file}`. Then apply them, or discard \
+         them with `etcd-manager spec --write {file}`, and try again"
+    );
+    Err(Failure::new(REFUSED, text))
 }
 
 /// Refuses to approve the plan of a spec that `apply` would refuse as outdated.
@@ -231,7 +237,7 @@ fn consent(
     if stale.is_some() && !asks(ui) {
         return Err(outdated(&summary, if risks.is_empty() { &[] } else { &["--yes"] }));
     }
-    if has_plan && asks(ui) {
+    if has_plan {
         // The plan ends with the risks.
         stale.iter().for_each(|danger| ui.error(&format!("This {danger}.")));
         require(&format!("Continue in cluster {}?", loaded.spec.name), ui)?;
@@ -255,8 +261,11 @@ fn older_base(
     let earlier = applied.earlier.iter().map(|it| (it.revision, it.text.as_str()));
     let base = review::older_base(&loaded.text, &applied.text, earlier, rolled_back_to)?;
     // A CI job that is run again checks out an old commit over the file that was applied last.
-    let is_checkout =
-        is_protected(applied) && applied.earlier.iter().any(|it| it.text == loaded.text);
+    // That looks like an edit that was undone, which is believed unless it changes who has access.
+    let changed = spec::settings::differing(&applied.text, &loaded.text);
+    let is_access = |key: &String| ["user.", "role.", "auth."].iter().any(|it| key.starts_with(it));
+    let is_checkout = (is_protected(applied) || changed.iter().any(is_access))
+        && applied.earlier.iter().any(|it| it.text == loaded.text);
     (is_checkout || !applied_files::was_applied_last(loaded, applied)).then_some(base)
 }
 

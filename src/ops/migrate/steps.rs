@@ -101,9 +101,8 @@ impl Source for Migration<'_, '_> {
             }
             verdict = POSSIBLE;
         }
-        let lacks_auth = survey.weakening(&destination.loaded.spec).is_some();
         let reviewed = Surveyed { source, survey, agent };
-        Ok(Review::Passed { reviewed, is_new, lacks_auth, verdict })
+        Ok(Review::Passed { reviewed, is_new, verdict })
     }
 
     async fn begin(

@@ -272,7 +272,8 @@ impl RebuildSource {
     }
 
     /// Reads the state that `restore` selects by default. If no backup is verified, as with
-    /// `verify = false`, that is the latest state, and its note says how to select it.
+    /// `verify = false`, that is the latest state, and its note says how to select it. Of a job's
+    /// backups it is the latest one, which `backup export` takes.
     pub(crate) fn read_latest(
         &self,
         now: SystemTime,
@@ -281,11 +282,19 @@ impl RebuildSource {
         self.require_intact_backup()?;
         let options = OptionNames::OF_RESTORE;
         let selector = &RestorePointSelector { options, ..RestorePointSelector::default() };
-        let needs_verified = self.backups.catalog.listed_backups().any(|it| it.verified.is_some());
+        let listed = || self.backups.catalog.listed_backups();
+        let is_job =
+            listed().filter_map(|it| it.manifest.as_ref().ok()).all(|it| it.unmanaged.is_some());
+        let needs_verified = !is_job && listed().any(|it| it.verified.is_some());
         let request = PointRequest { selector, needs_verified, time: TimeRule::LastKnown, now };
         let (mut point, ()) = choose_and_read(&self.backups, request, read)?;
-        if !needs_verified && point.manifest.unmanaged.is_some() {
-            point.note = Some("the backup was stored unconfirmed or untested".to_owned());
+        if is_job {
+            let is_tested = |it: &&backup::Backup| {
+                it.manifest.as_ref().is_ok_and(|it| it.id == point.manifest.id)
+            };
+            if listed().filter(is_tested).all(|it| it.verified.is_none()) {
+                point.note = Some("the backup was stored unconfirmed or untested".to_owned());
+            }
         } else if !needs_verified {
             let revision = point.state.revision;
             point.note = Some(format!(

@@ -3,8 +3,7 @@
 use backup::{Catalog, Manifest, SnapshotFacts};
 use spec::{ClusterSpec, Lineage};
 use tonic::transport::Channel;
-use wire::agentpb::EvidenceResponse;
-use wire::agentpb::agent_client::AgentClient;
+use wire::agentpb::{EvidenceResponse, SpecResponse, agent_client::AgentClient};
 
 use super::{RestoreRequest, source::RestoreSource};
 use crate::{consent::Consent, outcome::Failure, reporter::Reporter};
@@ -38,7 +37,7 @@ impl Weakening {
                 "this restore may disable authentication or bring back other users, roles and passwords, because it is not known in advance whether its source has authentication enabled"
             }
             Self::Reverts => {
-                "this restore replaces users, roles and passwords with those of the restored state, so deleted users, revoked permissions and old passwords may become valid again"
+                "this restore replaces users, roles and passwords with those of the restored state, so deleted users, revoked permissions and old passwords may become valid again, and later ones are lost"
             }
             Self::Unreported => {
                 "this restore may disable authentication or bring back other users, roles and passwords, because the agent cannot read the current ones"
@@ -142,12 +141,8 @@ pub(super) fn of_new_cluster(
     spec: &ClusterSpec,
     catalog: &Catalog,
 ) -> Option<Weakening> {
-    lacking_auth(source, spec)
-        .or_else(|| compare(&Access::of_latest(catalog)?, &Access::of_source(source)))
-}
-
-pub(super) fn lacking_auth(source: &RestoreSource<'_>, spec: &ClusterSpec) -> Option<Weakening> {
     Weakening::of_new(spec, Access::of_source(source).enabled)
+        .or_else(|| compare(&Access::of_latest(catalog)?, &Access::of_source(source)))
 }
 
 /// For an existing cluster. While that serves, its latest backup may be out of date.
@@ -176,14 +171,11 @@ fn compare(current: &Access, restored: &Access) -> Option<Weakening> {
     }
 }
 
-/// Points out that a restore does not apply the spec's users and roles.
-pub(super) async fn account_drift(agent: &mut AgentClient<Channel>, reporter: &mut dyn Reporter) {
-    let Ok(Some(applied)) = crate::connect::applied_spec(agent, "").await else { return };
-    if spec::parse(applied.source.as_ref(), &applied.text)
-        .is_ok_and(|it| !it.spec.accounts.is_empty())
-    {
-        reporter.note("users, roles and whether authentication is enabled now come from the restored data. `etcd-manager status` shows any difference from the spec, and the command that corrects it");
-    }
+/// The applied spec, if it declares users, roles or whether authentication is enabled.
+pub(super) async fn spec_with_accounts(agent: &mut AgentClient<Channel>) -> Option<SpecResponse> {
+    let applied = crate::connect::applied_spec(agent, "").await.ok()??;
+    let spec = spec::parse(applied.source.as_ref(), &applied.text).ok()?.spec;
+    (!spec.accounts.is_empty()).then_some(applied)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use host::{
     problem::{AdvisedCommand, Remedy},
     remote_hosts, serde_name,
 };
+use plan::view::PlanView;
 use spec::{
     Loaded,
     accounts::Login,
@@ -15,7 +16,8 @@ use spec::{
 };
 use tonic::{Code, Status, transport::Channel};
 use wire::agentpb::{
-    ApplyRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
+    ApplyRequest, PlanRequest, PlanResponse, RecoverRequest, agent_client::AgentClient,
+    progress::Outcome as Verdict,
 };
 
 use super::{
@@ -194,13 +196,30 @@ impl Destination<'_> {
         formed
     }
 
-    /// Applies the spec of a new cluster again, which creates its users in the restored data.
-    pub(super) async fn enable_auth(
+    /// Applies the cluster's spec again if it declares users, which the restored data has replaced.
+    pub(super) async fn enforce_users(
         &self,
         agent: &mut AgentClient<Channel>,
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
-        let applied = match agent.apply(self.apply_request()).await {
+        let Some(spec) = access::spec_with_accounts(agent).await else { return Ok(()) };
+        let unenforced = || {
+            let text = "the cluster has the data, but the spec's users could not be applied to it, so removed users may be back, or authentication may be off";
+            let apply = AdvisedCommand::Apply { file: None };
+            Failure::failed(text).with_remedy(Remedy::run("correct any cause, and run", apply))
+        };
+        let (source, text) = (spec.source, spec.text);
+        let request = PlanRequest { source: source.clone(), text: text.clone() };
+        // The operator has not asked for any other change that is pending.
+        let is_limited = |plan: PlanResponse| {
+            u32::try_from(PlanView::parse(&plan.json).account_changes().count()) == Ok(plan.steps)
+        };
+        if !Box::pin(agent.plan(request)).await.is_ok_and(|it| is_limited(it.into_inner())) {
+            return Err(unenforced());
+        }
+        let request =
+            ApplyRequest { source, text, expect: Some(spec.revision), ..self.apply_request() };
+        let applied = match agent.apply(request).await {
             Ok(lines) => {
                 reporter.follow_with_message("interrupted", lines.into_inner(), self.output).await
             }
@@ -211,9 +230,7 @@ impl Destination<'_> {
             Ok(_) => {}
             Err(failure) => reporter.error(&failure.text),
         }
-        let text = "the cluster has the data, but the spec's users are not in force, so authentication may be off";
-        let apply = AdvisedCommand::Apply { file: None };
-        Err(Failure::failed(text).with_remedy(Remedy::run("correct the cause, and run", apply)))
+        Err(unenforced())
     }
 
     fn apply_request(&self) -> ApplyRequest {
@@ -307,9 +324,6 @@ impl Destination<'_> {
             && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
         {
             reporter.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
-        }
-        if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
-            access::account_drift(agent, reporter).await;
         }
         done
     }

@@ -5,6 +5,7 @@ use tonic::transport::Channel;
 use wire::agentpb::{agent_client::AgentClient, progress::Outcome as Verdict};
 
 use super::{
+    access,
     admission::Earlier,
     destination::Destination,
     staging::{Staged, Staging},
@@ -58,8 +59,6 @@ pub(crate) enum Review<T> {
         reviewed: T,
         /// Whether the cluster has yet to be formed.
         is_new: bool,
-        /// Whether the spec enables authentication, and the data may not.
-        lacks_auth: bool,
         /// The last line of a dry run.
         verdict: &'static str,
     },
@@ -78,11 +77,11 @@ pub(crate) async fn drive(
     reporter: &mut dyn Reporter,
 ) -> Result<Ending, Failure> {
     let is_dry_run = destination.is_dry_run;
-    let (mut reviewed, is_new, lacks_auth) = match Box::pin(source.review(reporter)).await? {
+    let (mut reviewed, is_new) = match Box::pin(source.review(reporter)).await? {
         Review::Earlier(_) if is_dry_run => return Ok(Ending::DryRun(None)),
         Review::Earlier(earlier) => return resume(source, earlier, destination, reporter).await,
         Review::Passed { verdict, .. } if is_dry_run => return Ok(Ending::DryRun(Some(verdict))),
-        Review::Passed { reviewed, is_new, lacks_auth, .. } => (reviewed, is_new, lacks_auth),
+        Review::Passed { reviewed, is_new, .. } => (reviewed, is_new),
     };
     let mut staging = Staging::new(Box::pin(source.begin(&mut reviewed, reporter)).await?);
 
@@ -110,16 +109,13 @@ pub(crate) async fn drive(
     let done = Box::pin(destination.restore(agent, request, interrupt, reporter)).await;
     Box::pin(staging.clean_up(staged, &done, reporter)).await;
     let outcome = done?;
+    let agent = &mut staging.link.agent;
     if outcome.code() == OK {
-        let agent = &mut staging.link.agent;
-        // An existing cluster may have pending changes, which this would apply too.
-        let secured = if is_new && lacks_auth {
-            Box::pin(destination.enable_auth(agent, reporter)).await
-        } else {
-            Ok(())
-        };
+        let secured = Box::pin(destination.enforce_users(agent, reporter)).await;
         Box::pin(source.finish(agent, reporter)).await?;
         secured?;
+    } else if outcome.code() == HELD && access::spec_with_accounts(agent).await.is_some() {
+        reporter.error("Once the restored cluster serves, run `etcd-manager apply`, even while a host is down. Until then, it has the users of the restored data instead of the spec's.");
     }
     Ok(Ending::Performed(outcome))
 }
@@ -136,7 +132,9 @@ async fn resume(
     if outcome.code() == OK {
         // If this fails, the next restore removes the file.
         drop(upload::clear(agent, None).await);
+        let secured = Box::pin(destination.enforce_users(agent, reporter)).await;
         Box::pin(source.finish(agent, reporter)).await?;
+        secured?;
     }
     Ok(Ending::Resumed(earlier, outcome))
 }

@@ -87,16 +87,7 @@ struct Target {
 
 impl Target {
     fn confirm(&self, given: Option<&String>, reporter: &mut dyn Reporter) -> Result<(), Failure> {
-        let (name, action) = (&self.name, "restore these keys");
-        let needs_id = self.managed.is_none() && given.is_none() && !reporter.can_ask();
-        reporter.confirm_name(name, given, action).map_err(|mut failure| {
-            if needs_id {
-                failure.text = format!(
-                    "nothing was changed; pass `--confirm {name}` to {action} without a prompt"
-                );
-            }
-            failure
-        })
+        reporter.confirm_name(&self.name, given, "restore these keys")
     }
 }
 

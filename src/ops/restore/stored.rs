@@ -7,7 +7,7 @@ use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
 use super::{
-    Job, RestoreRequest, access,
+    Job, RestoreRequest,
     admission::{Earlier, last_recovery, may_begin, running_restore},
     destination::Destination,
     driver::{Review, Source},
@@ -79,9 +79,8 @@ impl<'a> Source for Stored<'a> {
             job.refuse_repetition(&mut link.agent, &source, &snapshot).await?;
         }
         let verdict = target.verdict(link.is_some());
-        let lacks_auth = access::lacking_auth(&source, spec).is_some();
         let reviewed = Selected { job, source, snapshot, link };
-        Ok(Review::Passed { reviewed, is_new, lacks_auth, verdict })
+        Ok(Review::Passed { reviewed, is_new, verdict })
     }
 
     async fn begin(

@@ -21,8 +21,7 @@ fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
     // Nothing changes without the correct name.
     let output = managed.ended(&["destroy"], 5)?;
     ensure!(
-        output.contains(&phrases::change::members_healthy(3, 3))
-            && output.contains("--confirm NAME"),
+        output.contains(&phrases::change::members_healthy(3, 3)) && output.contains("--confirm it"),
         "{output}"
     );
     managed.ended(&["destroy", "--confirm", "other"], 5)?;

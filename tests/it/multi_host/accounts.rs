@@ -140,9 +140,12 @@ fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
         ok("ctl snapshot save old.db --endpoints https://10.0.34.15:2379", "")?;
         ok("user remove web", "delete user web")?;
         ok("user add db --prefix /db/ --password", "converged")?;
-        ok("restore --from-snapshot old.db --yes", access::RESTORED_USERS)?;
-        until_blocking(SOON, "the plan shows the drift", || ok("plan", access::USER_RETURNED))?;
-        expect(&hosts, "apply", 1, "etcd-manager user add db")?;
+        // The hosts lack the password of `db`, so the command can only delete `web` again.
+        let restore = "restore --from-snapshot old.db --yes --allow-weaker-auth";
+        let output = hosts.run(&Vec::from_iter(restore.split(' ')))?;
+        let text = output.out + &output.err;
+        let is_named = [access::USER_RETURNED, "user add db"].iter().all(|it| text.contains(it));
+        ensure!(output.code == 1 && is_named, "{text}");
         expect(&hosts, "ctl user get web", 1, "not found")?;
         ok("user add db", "converged")?;
         ok("ctl --client db put /db/a one", "OK")?;
@@ -225,11 +228,15 @@ fn soak_credentials_are_restored_reset_and_rotated() -> Result<()> {
         ok("user add db --prefix /web/ --password", "")?;
         let current = fs::read(hosts.spec())?;
         fs::write(hosts.spec(), outdated)?;
-        let applied = hosts.run(&["apply"])?;
+        ensure!(hosts.run(&["apply"])?.code == 5, "the file is an earlier revision");
+        let applied = hosts.run(&["apply", "--revert"])?;
         let text = format!("{}{}", applied.out, applied.err);
         ensure!(applied.code == 0 && text.contains("delete user db"), "{text}");
         ensure!(text.contains(access::WATCHES_REMAIN) == (server != Kind::Ours), "{text}");
         fs::write(hosts.spec(), current)?;
+        // A new user of that name must not inherit the certificate.
+        ensure!(hosts.run(&["user", "add", "db"])?.code == 5);
+        ok("pki issue db --for client --no-common-name --renew", "")?;
         ok("user add db", "converged")?;
         ok("ctl --client db put /web/a one", "OK")?;
         ok("user add db --reset-password", "etcd-manager user rotate db")?;

@@ -173,7 +173,8 @@ fn a_new_ca_turns_on_the_protections_that_the_spec_leaves_open() -> Result<()> {
     let text = std::fs::read_to_string(managed.spec())?;
     std::fs::write(managed.spec(), text + MANAGED)?;
     managed.ended(&["check"], 3)?;
-    managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
+    managed.ended(&["pki", "init"], 0)?;
+    managed.ended(&["pki", "issue", "127.0.0.1"], 0)?;
     managed.ended(&["check"], 0)?;
     let variables = managed.ended(&["env", "n1"], 0)?;
     for name in ["ETCD_PEER_CERT_ALLOWED_HOSTNAME", "ETCD_CLIENT_CRL_FILE"] {

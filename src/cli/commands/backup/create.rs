@@ -166,7 +166,11 @@ pub(super) async fn run(
 fn print(created: &Created, ui: &mut Ui) {
     let Created { id, location, keys, v2_keys, included_files, .. } = created;
     let keys = keys.map_or_default(|keys| format!("keys: {keys}, "));
-    let v2 = if *v2_keys > 0 { format!("v2 keys: {v2_keys}, ") } else { String::new() };
+    let v2 = if *v2_keys > 0 {
+        format!("v2 keys: {v2_keys} (hidden keys and v2 users cannot be read), ")
+    } else {
+        String::new()
+    };
     let files =
         if *included_files > 0 { format!("files: {included_files}, ") } else { String::new() };
     let encrypted = if created.encrypted { "encrypted" } else { "not encrypted" };

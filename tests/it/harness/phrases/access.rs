@@ -81,7 +81,6 @@ pub(crate) fn password_unreadable(
     )
 }
 
-pub(crate) const RESTORED_USERS: &str = "come from the restored data";
 pub(crate) const USER_RETURNED: &str = "is back after a restore";
 pub(crate) const WATCHES_REMAIN: &str = "may keep the removed access";
 pub(crate) const LOGINS_END: &str = "must log in again";
