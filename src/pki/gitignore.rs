@@ -32,7 +32,7 @@ pub fn add(path: &Path) {
 pub fn add_if_near(path: &Path) {
     let here = std::env::current_dir().ok().filter(|here| here.parent().is_some());
     // The file need not exist yet.
-    let dir = std::path::absolute(path).ok().and_then(|it| it.parent()?.canonicalize().ok());
+    let dir = absolute(path).ok().and_then(|it| it.parent()?.canonicalize().ok());
     if here.zip(dir).is_some_and(|(here, dir)| dir.starts_with(here)) {
         add(path);
     } else {

@@ -148,7 +148,14 @@ pub(crate) fn check_unapplied(
     own: &Loaded,
     ui: &Ui,
 ) -> Result<(), Failure> {
-    let risks = unconfirmed(applied, own, PlanView::default());
+    let mut own = own.clone();
+    // The first recipients come from `backup setup --no-apply`, which the same command completes.
+    if parsed(applied).is_some_and(|it| it.backup.is_none_or(|it| it.recipients.is_empty()))
+        && let Some(backup) = &mut own.spec.backup
+    {
+        (backup.recipients, backup.include_ca) = (Vec::new(), false);
+    }
+    let risks = unconfirmed(applied, &own, PlanView::default());
     if risks.is_empty() || ui.assumes_yes() || ui.can_ask() {
         return Ok(());
     }

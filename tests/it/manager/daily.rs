@@ -114,7 +114,8 @@ fn dangerous_changes_ask_on_a_terminal_and_are_refused_in_a_script() -> Result<(
         Ok(())
     };
     refused(&["apply", "--now"], "apply --now --yes")?;
-    refused(&["user", "add", "u", "--password"], "user add u --password --yes")?;
+    let output = script(&["user", "add", "u", "--password"])?;
+    ensure!(output.code == 5 && output.err.contains("`etcd-manager plan "), "{output:?}");
 
     // Another file is outdated with the first revision, but the one that was applied last is not.
     managed.write_spec("")?;

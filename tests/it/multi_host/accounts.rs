@@ -210,10 +210,10 @@ fn rotate(hosts: &Hosts, name: &str) -> Result<()> {
     ensure!(old_works()? && put(&new)?.code == 0);
     expect(hosts, &format!("ctl --client {new} get /other"), 1, "permission denied")?;
 
-    // The command still revokes after another apply has deleted the user.
+    // The apply that deletes the user also revokes its certificate.
     expect(hosts, &format!("{retire} --no-apply"), 0, "")?;
-    hosts.apply()?;
-    expect(hosts, &retire, 0, &format!("revoked  {name} "))?;
+    expect(hosts, "apply", 0, &format!("revoked  {name} "))?;
+    expect(hosts, &retire, 0, "")?;
     ensure!(!old_works()? && put(&new)?.code == 0);
     expect(hosts, &format!("user add {name} --prefix /web/"), 0, &new)
 }

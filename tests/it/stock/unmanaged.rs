@@ -251,10 +251,10 @@ async fn keys_return_from_a_backup_a_snapshot_and_an_export() -> Result<()> {
 
     for source in ["--from b --key-file k", "--from-snapshot s.db.gz"] {
         shell.run(0, &format!("etcdctl del /app/ --prefix; {UNDO} {source} --dry-run"))?;
-        let said = shell.says(5, &format!("{UNDO} {source}"), "`--confirm ")?;
-        let confirm = said.rsplit('`').nth(1).context("the option")?;
+        let said = shell.says(5, &format!("{UNDO} {source}"), "--confirm ")?;
+        let command = phrases::restore::advised(&said)?.join(" ");
         ensure_safety_eq!(shell.run(0, READ)?, "");
-        shell.run(0, &format!("{UNDO} {source} {confirm}"))?;
+        shell.run(0, &format!("etcd-manager {command}"))?;
         ensure_safety_eq!(shell.run(0, READ)?, expected);
     }
     shell.run(0, "cp -a b mixed")?;
