@@ -242,6 +242,9 @@ fn soak_a_compaction_at_revision_0_does_not_hide_a_corrupt_member() -> Result<()
     etcdctl(&managed, 0, &["put", "padding", &"v".repeat(2000)])?;
     etcdctl(&managed, 0, &["put", "k", GOOD])?;
     await_comparison(&managed, 3)?;
+    // Stock etcd serves its latest writes from memory until the next one. The hash commits that.
+    etcdctl(&managed, 1, &["put", "later", "v"])?;
+    etcdctl(&managed, 1, &["endpoint", "hashkv"])?;
     flip_in_running_etcd(&managed, 1, &[])?;
     // A restart triggers a comparison.
     managed.run(&["restart", "n1"])?;
