@@ -459,8 +459,9 @@ pub(crate) fn accepts(cluster: &AgentContext, spec: &ClusterSpec) -> Result<(), 
                 .permits_hook(&hook.program, &group.file.host)
                 .map_err(SpecRefusal::NotAllowed)?;
         }
+        let allow = group.file.allow.after(cluster.spec().ok().flatten().as_deref());
         for node in spec.nodes.iter().filter(|node| node.host == group.file.host) {
-            group.file.allow.permits(spec, node).map_err(SpecRefusal::NotAllowed)?;
+            allow.permits(spec, node).map_err(SpecRefusal::NotAllowed)?;
         }
     }
     let (own, current) = (cluster.host.name(), cluster.spec().ok().flatten());

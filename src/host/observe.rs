@@ -22,7 +22,7 @@ use client::Credential;
 use control::{ControlState, NodeRecord};
 use disk::Disk;
 use plan::{DataDir, Fact, Health, NodeObservation, Process, program_not_asked};
-use spec::{Allow, ClusterSpec, DataPaths, Lineage, NodeSpec};
+use spec::{ClusterSpec, DataPaths, Lineage, NodeSpec};
 use supervise::{NodeDir, NodeState, left_behind};
 
 use crate::{
@@ -141,7 +141,7 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     facts.identities = crate::discovery::orphans::identities(host, spec, target.is_full_draft());
     let allow = host.desired.rules().map(|(allow, _)| allow);
     if target.is_draft() {
-        hide(&mut facts, spec, allow);
+        hide(&mut facts, spec, host);
         if host.spec().ok().flatten().is_none_or(|desired| desired.auth != spec.auth) {
             probe::forget_rights(&mut facts.nodes);
         }
@@ -266,8 +266,9 @@ fn committed_paths(host: &Host, name: &str, process: &NodeState) -> Option<DataP
 }
 
 /// Removes facts about directories that `agent.toml` does not allow.
-fn hide(facts: &mut HostFacts, spec: &ClusterSpec, allow: Option<&Allow>) {
-    let Some(allow) = allow else { return };
+fn hide(facts: &mut HostFacts, spec: &ClusterSpec, host: &Host) {
+    let Some((allow, _)) = host.desired.rules() else { return };
+    let allow = allow.after(host.spec().ok().flatten().as_deref());
     for observed in &mut facts.nodes {
         let node = spec.node(&observed.name);
         if let Some(Err(reason)) = node.map(|node| allow.permits(spec, node)) {

@@ -28,6 +28,19 @@ use crate::{
     variables,
 };
 
+/// The usual `data-roots`.
+pub const DATA_ROOTS: [&str; 7] = [
+    "/var/lib/etcd-manager",
+    "/var/lib/etcd",
+    "/var/log/etcd",
+    "/var/backups/etcd",
+    "/data",
+    "/mnt",
+    "/srv",
+];
+/// The usual `files`.
+pub const FILE_ROOTS: [&str; 2] = ["/etc/etcd-manager", "/etc/etcd"];
+
 /// The limits on what a spec may use on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allow {
@@ -50,6 +63,31 @@ pub struct Allow {
 }
 
 impl Allow {
+    /// The limits for a spec that would replace `applied`. Once the nodes have given up root, a new
+    /// spec must not regain it through an omitted key. Such a key then allows only the usual paths,
+    /// and what `applied` uses.
+    #[must_use]
+    pub fn after(&self, applied: Option<&ClusterSpec>) -> Self {
+        let mut allow = self.clone();
+        let Some(applied) = applied else { return allow };
+        let Some(user) = applied.user.as_ref().filter(|it| *it != "root") else { return allow };
+        let (mut roots, mut files) =
+            (DATA_ROOTS.map(PathBuf::from).to_vec(), FILE_ROOTS.map(PathBuf::from).to_vec());
+        let mut variables = Vec::new();
+        roots.push(applied.dir.clone());
+        for node in &applied.nodes {
+            let used = RequiredResources::of_spec(applied, node);
+            roots.extend(used.dirs.into_iter().chain(used.written.into_iter().flatten()));
+            files.extend(used.read);
+            variables.extend(used.variables);
+        }
+        allow.users.get_or_insert_with(|| vec![user.clone()]);
+        allow.data_roots.get_or_insert(roots);
+        allow.files.get_or_insert(files);
+        allow.environment.get_or_insert(variables);
+        allow
+    }
+
     /// Checks that this host may serve the cluster with this name.
     pub fn permits_cluster(&self, name: &str, host: &str) -> Result<(), String> {
         let Some(own) = self.cluster.as_ref().filter(|own| *own != name) else { return Ok(()) };

@@ -56,7 +56,7 @@ mod tests;
 
 pub use address::{host_and_port, is_exposed_plaintext};
 pub use adoption::{FoundNode, ListedNode, Surroundings, describe, differences};
-pub use allow::{Allow, files_in_flags, files_read};
+pub use allow::{Allow, DATA_ROOTS, FILE_ROOTS, files_in_flags, files_read};
 pub use ancestry::{Ancestry, ancestry};
 pub use backup::{BackupSpec, Retention};
 pub use cluster::{

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use spec::{BackupSpec, ClusterSpec};
 
 use super::{
-    dirs::{BackupDirs, is_usable, keyring},
+    dirs::{BackupDirs, is_on_file_server, is_usable, keyring},
     error::{BackupError, Refusal},
     notes, remote, take,
 };
@@ -57,20 +57,25 @@ pub(crate) async fn check(
     checked.await.map_err(|error: BackupError| error.context("[backup]"))
 }
 
-/// Kubernetes' data must not reach a new directory unencrypted. The default one is next to the
-/// member's own files, which are not encrypted either.
+/// A new directory gets no unencrypted backups of Kubernetes' data. One on a file server gets none at
+/// all, because Kubernetes may arrive later. The default directory is next to the member's own files,
+/// which are not encrypted either.
 async fn check_secrets(
     cluster: &AgentContext,
     desired: &BackupSpec,
     now: Option<&BackupSpec>,
 ) -> Result<(), BackupError> {
-    let is_plain = desired.key_file.is_none() && !desired.declines_encryption;
-    let new = desired.to.iter().find(|dir| now.is_none_or(|it| !it.to.contains(dir)));
-    if let Some(dir) = new.filter(|_| is_plain && !desired.is_implied)
-        && cluster.control.state().formed_lineage().is_some()
-        && Box::pin(take::holds_kubernetes(cluster)).await
-    {
-        return Err(Refusal::UnencryptedSecrets(dir.clone()).into());
+    if desired.key_file.is_some() || desired.declines_encryption || desired.is_implied {
+        return Ok(());
+    }
+    let is_formed = cluster.control.state().formed_lineage().is_some();
+    for dir in desired.to.iter().filter(|dir| now.is_none_or(|it| !it.to.contains(dir))) {
+        if is_on_file_server(cluster, dir).await? {
+            return Err(Refusal::UnencryptedOffHost(dir.clone()).into());
+        }
+        if is_formed && Box::pin(take::holds_kubernetes(cluster)).await {
+            return Err(Refusal::UnencryptedSecrets(dir.clone()).into());
+        }
     }
     Ok(())
 }

@@ -24,6 +24,8 @@ use crate::cluster::AgentContext;
 
 /// The timeout for a quick check. A slower directory is probably on an unreachable file server.
 pub(super) const CHECK_MAX: Duration = Duration::from_secs(5);
+/// The types of NFS, CIFS, SMB2 and Ceph in statfs(2).
+const FILE_SERVERS: [i128; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
 /// The interval between quick checks of a directory in which work is waiting.
 const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for an operation in a directory, plus one second for every `BYTES_A_SECOND`
@@ -256,6 +258,19 @@ pub(super) async fn scratch_for_restore(cluster: &AgentContext) -> Vec<PathBuf> 
 /// Checks that a directory is allowed and writable.
 pub(super) async fn is_usable(cluster: &AgentContext, dir: &Path) -> Result<(), BackupError> {
     check_usable(cluster, dir, None, Check::Full).await
+}
+
+/// Whether `dir`, or the parent in which it would be created, is on NFS, SMB or Ceph.
+pub(super) async fn is_on_file_server(
+    cluster: &AgentContext,
+    dir: &Path,
+) -> Result<bool, BackupError> {
+    let path = dir.to_owned();
+    let work = move || {
+        let found = path.ancestors().find_map(|it| nix::sys::statfs::statfs(it).ok());
+        Ok(found.is_some_and(|it| FILE_SERVERS.contains(&i128::from(it.filesystem_type().0))))
+    };
+    in_dir(cluster, dir, CHECK_MAX, work).await
 }
 
 /// `backups` is this cluster's subdirectory, which must not have disappeared.

@@ -97,6 +97,11 @@ pub(crate) enum Refusal {
         .0.display()
     )]
     UnencryptedSecrets(PathBuf),
+    #[error(
+        "{} is on a file server, which would get the backups unencrypted. Add the directory with `etcd-manager backup setup`, which creates the keys, or add `encryption = \"none\"` under [backup]",
+        .0.display()
+    )]
+    UnencryptedOffHost(PathBuf),
     #[error(transparent)]
     StoreConfig(ConfigError),
     /// Only a new backup helps: verifying this one again cannot.

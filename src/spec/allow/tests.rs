@@ -259,3 +259,26 @@ fn archive_directories_must_be_under_data_roots() {
     symlink(host.at("srv/x"), host.at("srv/l/archive")).unwrap();
     assert!(check("srv/l/archive").unwrap_err().contains("is a symbolic link"));
 }
+
+#[test]
+fn an_omitted_key_does_not_let_a_later_spec_regain_root() {
+    let host = Host::new();
+    let (applied, node) = host.spec();
+    let omitted = Allow::default();
+    let limited = omitted.after(Some(&applied));
+    assert_eq!(limited.permits(&applied, &node), Ok(()));
+    let changes: [fn(&mut ClusterSpec, &mut NodeSpec); 4] = [
+        |spec, _| spec.user = Some("root".to_owned()),
+        |_, node| node.data_dir = "/etc/cron.d/etcd".into(),
+        |_, node| drop(node.environment.insert("LD_PRELOAD".to_owned(), "/x".to_owned())),
+        |_, node| drop(node.flags.insert("key-file".to_owned(), "/etc/shadow".to_owned())),
+    ];
+    for change in changes {
+        let (mut spec, mut node) = host.spec();
+        change(&mut spec, &mut node);
+        assert!(limited.permits(&spec, &node).is_err(), "{node:?}");
+        assert_eq!(omitted.after(None).permits(&spec, &node), Ok(()));
+    }
+    assert_eq!(host.allow.after(Some(&applied)), host.allow);
+    assert_eq!(omitted.after(Some(&ClusterSpec { user: None, ..applied })), omitted);
+}

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use agent::enrol::Token;
 use spec::{AGENT_PORT, agent_file::normal_host, tls::bare};
+use spec::{DATA_ROOTS, FILE_ROOTS};
 use toml_edit::{Array, DocumentMut, Item, Value};
 
 /// The start of a new file.
@@ -19,17 +20,7 @@ const HEADER: &str = "\
 ";
 pub(crate) const STATE_DIR: &str = "/var/lib/etcd-manager/agent";
 pub(crate) const RECORD_DIR: &str = "/var/lib/etcd-manager/nodes";
-const DATA_ROOTS: [&str; 7] = [
-    "/var/lib/etcd-manager",
-    "/var/lib/etcd",
-    "/var/log/etcd",
-    "/var/backups/etcd",
-    "/data",
-    "/mnt",
-    "/srv",
-];
 const BINARIES: [&str; 2] = ["/usr/bin/etcd", "/usr/local/bin/etcd"];
-const FILES: [&str; 2] = ["/etc/etcd-manager", "/etc/etcd"];
 const HOOKS: [&str; 1] = ["/etc/etcd-manager/hooks"];
 
 /// An existing `agent.toml` that `join` cannot complete.
@@ -94,7 +85,7 @@ pub(super) fn agent_toml(existing: Option<&str>, token: &Token) -> Result<String
         if let Some(files) = &setup.files {
             // A path under a default is listed too, because it may be a link that leads elsewhere.
             let needed = std::iter::once(&setup.pki).chain(files).filter_map(|path| path.to_str());
-            add("allow", "files", FILES.into_iter().chain(needed).collect());
+            add("allow", "files", FILE_ROOTS.into_iter().chain(needed).collect());
         }
     }
     Ok(file.to_string())
