@@ -7,6 +7,7 @@ pub(crate) mod error;
 pub(crate) mod hooks;
 pub(crate) mod leader;
 mod move_data;
+mod secrets;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
@@ -153,6 +154,7 @@ async fn perform(
             let dirs = [(data_dir, label.clone()), (wal_dir, format!("{label}-wal"))];
             let paths = archive_dirs(host, name, spec.as_deref(), dirs)?;
             retire(host, name, label)?;
+            spec.inspect(|spec| secrets::delete_if_removed(host, spec));
             Ok(paths)
         }
         Task::Move { relocation, label } => {

@@ -11,7 +11,7 @@ use spec::agent_file;
 use crate::boot::replaced;
 
 const PREFIX: &str = "etcd-manager";
-const CONFIG_DIR: &str = "/etc/etcd-manager";
+pub(crate) const CONFIG_DIR: &str = "/etc/etcd-manager";
 /// The directories in which an adoption writes scripts and units.
 const DIRS: [&str; 3] = ["/etc/systemd/system", "/etc/init.d", "/etc/rc.d/init.d"];
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 
-use super::{APPLY, site::Site};
+use super::{APPLY, THREE, site::Site};
 use crate::{
     harness::{
         hosts::{OPERATOR, joined},
@@ -119,6 +119,25 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
     let unstored =
         run(0, "mv nas/etcd nas/gone && touch nas/etcd && etcd-manager user remove web")?;
     ensure!(unstored.err.contains("rebuild"), "{unstored:?}");
+    Ok(())
+}
+
+#[test]
+fn soak_a_removed_host_deletes_its_backup_key() -> Result<()> {
+    let site = Site::new(3)?;
+    let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
+    let run = |script: &str| site.expect(0, OPERATOR, script);
+    run(&format!("etcd-manager init prod {THREE} --backup-to {NAS} && {NO_BALLAST}"))?;
+    (15..=17).try_for_each(|machine| site.join(0, machine).map(drop))?;
+    let has_key = |machine| -> Result<bool> {
+        Ok(site.run(machine, "ls /etc/etcd-manager/backup-*.key")?.code == 0)
+    };
+    run(APPLY)?;
+    ensure!(has_key(17)?);
+    run("etcd-manager member remove n3 && etcd-manager backup create")?;
+    assert_eq!([has_key(15)?, has_key(16)?, has_key(17)?], [true, true, false]);
+    run("etcd-manager destroy --confirm prod")?;
+    ensure!(has_key(15)?, "the backups of a destroyed cluster still need the key");
     Ok(())
 }
 
