@@ -19,9 +19,10 @@ use crate::{cluster::AgentContext, hosts};
 /// The entry version of the first release whose `etcd-node` ends the watches of removed users.
 const ENDS_WATCHES: u32 = 18;
 
-/// Whether the goal includes users and roles. An automatic repair never changes them.
+/// Whether the goal includes users and roles. An automatic repair changes them only to open a cluster
+/// that waits for them.
 fn are_managed(state: &ControlState, goal: &Goal, spec: &ClusterSpec) -> bool {
-    matches!(goal, Goal::Converge(options) if options.only.is_empty() && !options.keeps_settings && !options.keeps_accounts)
+    matches!(goal, Goal::Converge(options) if options.only.is_empty() && !options.keeps_settings && (!options.keeps_accounts || state.accounts.awaits_auth))
         && (!spec.accounts.is_empty() || !state.accounts.declared.is_empty())
         && !state.awaits_restore
         && state.recovery.is_none()
@@ -37,17 +38,30 @@ pub(crate) async fn plan(
     purpose: Purpose,
 ) -> (Plan, Option<AccountState>) {
     let mut plan = plan::plan(goal, spec, observation, history);
-    let control = cluster.control.state();
-    if !are_managed(&control, goal, spec) {
+    if !are_managed(&cluster.control.state(), goal, spec) {
         return (plan, None);
     }
+    let state = extend(cluster, spec, observation, history, purpose, &mut plan).await;
+    (plan, state)
+}
+
+/// Adds the changes of users and roles to a plan. Returns the current ones, if they could be read.
+pub(crate) async fn extend(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    observation: &Observation,
+    history: &History,
+    purpose: Purpose,
+    plan: &mut Plan,
+) -> Option<AccountState> {
+    let control = cluster.control.state();
     let state = match Box::pin(read::read(cluster, spec, observation, purpose)).await {
         Ok(state) => Fact::Known(state),
         Err(error) => Fact::Unknown(ErrorChain(&error).to_string()),
     };
     let declared = &control.accounts.declared;
-    Input { spec, observation, history, declared, state: &state }.extend(&mut plan);
-    (plan, state.known().cloned())
+    Input { spec, observation, history, declared, state: &state }.extend(plan);
+    state.known().cloned()
 }
 
 /// Updates the control state before a step runs, so that no user is created without a record.
@@ -58,7 +72,9 @@ pub(crate) async fn record(
 ) -> Result<(), ControlError> {
     let state = cluster.control.state();
     let is_enabled = accounts.is_some_and(|it| it.enabled);
-    if state.accounts.awaits_auth && (is_enabled || spec.accounts.enabled != Some(true)) {
+    // A recovery ends the wait itself, after its last change.
+    let awaits_auth = state.accounts.awaits_auth && state.recovery.is_none();
+    if awaits_auth && (is_enabled || spec.accounts.enabled != Some(true)) {
         cluster.commit_as_leader(Entry::AuthAwaited { awaited: false }).await?;
     }
     let mut declared = state.accounts.declared.clone();

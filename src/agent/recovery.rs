@@ -384,10 +384,15 @@ async fn commit(
         [] => "loss of quorum".to_owned(),
         hosts => format!("loss of quorum; {} confirmed as permanently lost", hosts.join(", ")),
     };
+    // With an agent of 1.3, the command applies them after the cluster has opened.
+    let applies_users = request.applies_users
+        && cluster.spec().ok().flatten().is_some_and(|it| !it.accounts.is_empty())
+        && cluster.control.state().group.lacking(control::recovery::USERS_VERSION).is_empty();
     let recovery_request = RecoveryRequest {
         why,
         manual: true,
         loss_max: request.max_loss,
+        applies_users,
         ..preview.request.clone()
     };
     reconcile_group::dismiss(cluster, hosts).await?;

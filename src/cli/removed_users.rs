@@ -1,4 +1,4 @@
-//! Finishes the removal of users by an edit of the spec, as `user remove` does for its argument.
+//! Finishes the withdrawal of access by an edit of the spec, as `user remove` does for its argument.
 
 use base::certificates::HolderRole;
 use ops::{
@@ -13,7 +13,8 @@ use wire::agentpb::{CertificatesRequest, SpecResponse, UsersRequest, agent_clien
 use crate::{certificates::revoke, restarts::close_connections, ui::Ui};
 
 /// Revokes the client certificates of the users that `spec` has dropped, so that a later user of the
-/// same name does not inherit them, and closes their connections. Call it once `spec` is applied.
+/// same name does not inherit them, and closes the connections of all who have lost access. Call it once
+/// `spec` is applied.
 pub(crate) async fn withdraw_access(
     agent: &mut AgentClient<Channel>,
     before: &SpecResponse,
@@ -22,8 +23,9 @@ pub(crate) async fn withdraw_access(
     ui: &mut Ui,
 ) -> Result<(), Failure> {
     let Ok(before) = spec::parse(before.source.as_ref(), &before.text) else { return Ok(()) };
-    let mut removed = Vec::from_iter(before.spec.accounts.users.into_keys());
-    removed.retain(|name| !spec.accounts.users.contains_key(name));
+    let changes = plan::account_changes(&before.spec.accounts, &spec.accounts);
+    let names = |kind| changes.iter().filter(move |it| it.0 == kind).map(|it| it.1.to_owned());
+    let mut removed = Vec::from_iter(names("delete-user"));
     if !removed.is_empty() {
         // The agents keep a user that the manager needs.
         let answer = agent.users(UsersRequest {}).await?.into_inner();
@@ -31,10 +33,7 @@ pub(crate) async fn withdraw_access(
             serde_json::from_str(&answer.json).map_err(std::io::Error::from)?;
         removed.retain(|name| !list.users.iter().any(|it| it.name == *name && it.exists));
     }
-    if removed.is_empty() {
-        return Ok(());
-    }
-    if spec.renewal.is_some() {
+    if spec.renewal.is_some() && !removed.is_empty() {
         let (issued, revoked) = certificates::recorded(agent).await.map_err(|error| {
             let names = removed.join(", ");
             Failure::failed(format!("cannot revoke the certificates of {names}: {error}. Run `etcd-manager pki revoke` for each"))
@@ -52,6 +51,11 @@ pub(crate) async fn withdraw_access(
                 .await?;
             serials.iter().for_each(|serial| ui.error(&revoke::line(name, serial)));
         }
+    }
+    let reduced = names("revoke-role").chain(names("revoke").map(|role| format!("role {role}")));
+    removed.extend(reduced.filter(|_| spec.accounts.enabled != Some(false)));
+    if removed.is_empty() {
+        return Ok(());
     }
     Box::pin(close_connections(agent, spec, &removed.join(", "), output, ui)).await
 }

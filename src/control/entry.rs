@@ -423,6 +423,9 @@ impl Entry {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
+            Self::Recovery(RecoveryEntry::Begin { request, .. }) if request.applies_users => {
+                crate::recovery::USERS_VERSION
+            }
             Self::HungRestart { .. } | Self::Ejected { .. } => 18,
             Self::Divergence { .. } | Self::Task { task: Task::StartUnchecked, .. } => 12,
             Self::Recovery(entry) if entry.needs_prepare_version() => PREPARE_VERSION,

@@ -31,6 +31,8 @@ pub const STOCK_VERSION: u32 = 14;
 pub const REPAIR_VERSION: u32 = 15;
 /// The entry version of agents that prepare a restore while the cluster serves.
 pub const PREPARE_VERSION: u32 = 19;
+/// The entry version that introduced [`RecoveryRequest::applies_users`].
+pub const USERS_VERSION: u32 = 21;
 
 /// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still
 /// stops at objections. An older agent takes it for a number, and aborts on an unknown loss.
@@ -82,6 +84,7 @@ pub struct Recovery {
 
 /// The parameters of a recovery request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options in a stored entry")]
 pub struct RecoveryRequest {
     pub cluster: Uuid,
     /// The epoch of the cluster generation to replace.
@@ -116,6 +119,9 @@ pub struct RecoveryRequest {
     pub addresses: Addresses,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prepared: Option<Prepared>,
+    /// Whether clients are admitted only once the spec's users have been applied to the restored data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub applies_users: bool,
 }
 
 /// The preparation whose data directories a restore may use. An older agent ignores it, and builds

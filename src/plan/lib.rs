@@ -64,3 +64,4 @@ pub use observation::{
     RunningProcess, Storage, V2Data, program_not_asked,
 };
 pub use planner::plan;
+pub use risks::account_changes;

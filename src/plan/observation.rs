@@ -58,15 +58,21 @@ pub struct HostCredentials {
 }
 
 impl Observation {
-    /// Whether a member of a new cluster still serves clients only on loopback.
+    /// Whether a member of a new or restored cluster still serves clients only on loopback.
     #[must_use]
     pub fn is_confined(&self, spec: &spec::ClusterSpec) -> bool {
-        self.nodes.iter().any(|node| match node.process.known() {
+        self.confined(spec).next().is_some()
+    }
+
+    /// The names of those members.
+    pub fn confined(&self, spec: &spec::ClusterSpec) -> impl Iterator<Item = &str> {
+        let confined = self.nodes.iter().filter(|node| match node.process.known() {
             Some(Process::Running(run) | Process::Starting(run)) => {
                 run.launch.is_confined(spec, &node.name)
             }
             _ => false,
-        })
+        });
+        confined.map(|node| node.name.as_str())
     }
 
     /// The leader reported by the member with the highest term.

@@ -193,7 +193,8 @@ pub(crate) fn lowered_retention(old: &BackupSpec, new: &BackupSpec) -> Vec<Risk>
 }
 
 /// Derives changes from the specs alone, because a plan has none while etcd does not answer.
-fn account_changes<'a>(old: &'a Accounts, new: &Accounts) -> Vec<(&'a str, &'a str)> {
+#[must_use]
+pub fn account_changes<'a>(old: &'a Accounts, new: &Accounts) -> Vec<(&'a str, &'a str)> {
     let mut found = Vec::new();
     for (name, user) in &old.users {
         match new.users.get(name) {

@@ -161,6 +161,14 @@ impl PlanView {
         waits.min() == Some(true)
     }
 
+    /// Whether the plan has work or obstacles, but none for the cluster as a whole.
+    pub fn concerns_only_nodes(&self) -> bool {
+        let mut obstacles =
+            self.notes.iter().filter(|it| matches!(it.kind, NoteKind::Blocked | NoteKind::Wait));
+        (!self.steps.is_empty() || obstacles.clone().next().is_some())
+            && obstacles.all(|it| it.node.is_some())
+    }
+
     /// Whether this node is blocked and the plan has no step for it.
     pub fn is_stuck(&self, node: &str) -> bool {
         let node = Some(node);

@@ -4,7 +4,7 @@
 //! 1. `monitor`, or an operator, commits the start.
 //! 2. `gather` fences the voters and chooses the seed: the member whose log is kept.
 //! 3. `build` has the hosts accept that choice and builds new data directories from the seed.
-//! 4. `open` installs them and starts the nodes.
+//! 4. `open` installs them and starts the nodes. `users` decides when clients are admitted.
 //!
 //! Until the end of step 3 the attempt can be aborted, which lets the old nodes run again.
 
@@ -13,6 +13,7 @@ mod gather;
 pub(crate) mod monitor;
 mod open;
 mod power_off;
+mod users;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -173,6 +174,11 @@ impl RecoveryDriver {
         self.commit_recovery(RecoveryEntry::TimelineEvent { attempt: recovery.attempt, text }).await
     }
 
+    fn step<'a>(&'a self, spec: &'a ClusterSpec, progress: &'a ProgressSender) -> Step<'a> {
+        let (cluster, deadline) = (&self.cluster, Instant::now() + RESUMED_MAX);
+        Step { cluster, spec, progress, deadline, is_superseded: &|| false }
+    }
+
     /// Runs a task on a node's host, within the task's own time limit.
     async fn run_task(
         &self,
@@ -181,14 +187,7 @@ impl RecoveryDriver {
         task: Task,
     ) -> Result<String, TaskError> {
         let progress = ProgressSender::to_log();
-        let step = Step {
-            cluster: &self.cluster,
-            spec,
-            progress: &progress,
-            deadline: Instant::now() + RESUMED_MAX,
-            is_superseded: &|| false,
-        };
-        let output = step.run_task(node, task).await?;
+        let output = self.step(spec, &progress).run_task(node, task).await?;
         self.heard.lock().insert(self.cluster.host.host_of(node, Some(spec)), Instant::now());
         Ok(output)
     }

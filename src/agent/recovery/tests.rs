@@ -147,6 +147,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, manual: bool) -> Recovery {
             restart_failed: true,
             addresses: control::recovery::Addresses::Unchanged,
             prepared: None,
+            applies_users: false,
             trust: lineage::RecordTrust::Strict,
             etcd_version: None,
             snapshot: None,

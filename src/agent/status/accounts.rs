@@ -10,9 +10,11 @@ use crate::status::facts::ClusterFacts;
 pub(super) fn warning(cluster: &ClusterFacts) -> Option<Problem> {
     if cluster.observation.is_confined(&cluster.spec) {
         let text =
-            "the first apply has not finished, so members still serve clients only on loopback";
+            "members serve clients only on loopback until the spec's users have been applied";
         let problem = Problem::of_cluster(ProblemCode::ClientsConfined, text);
-        return Some(problem.advising("let `etcd-manager apply` complete"));
+        return Some(
+            problem.advising("let the `apply` or `restore` finish, or run `etcd-manager apply`"),
+        );
     }
     let is_open =
         cluster.spec.accounts.enabled == Some(true) && !cluster.accounts.as_ref()?.enabled;

@@ -95,6 +95,7 @@ impl ControlState {
             lost.map(|location| (location.node.clone(), location.host.clone())).collect();
         let is_of_snapshot = recovery.choice().is_some_and(lineage::Choice::is_of_snapshot);
         let has_moved = recovery.request.addresses == Addresses::Changed;
+        let applies_users = recovery.request.applies_users;
         if recovery.phase.is_over() {
             recovery.ended_ms = Some(envelope.at_ms);
             if self.recoveries.len() == PAST_MAX {
@@ -104,6 +105,7 @@ impl ControlState {
         }
         if let RecoveryEntry::Open { lineage, .. } = entry {
             self.awaits_restore &= !is_of_snapshot;
+            self.accounts.awaits_auth |= applies_users;
             if has_moved {
                 // The nodes' previous settings have the old addresses, so they must not be kept.
                 self.reached_revision = self.spec_revision();

@@ -66,6 +66,7 @@ pub fn recovery_request(host: &Host, spec: &ClusterSpec) -> Result<RecoveryReque
         restart_failed: true,
         addresses: control::recovery::Addresses::Unchanged,
         prepared: None,
+        applies_users: false,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,

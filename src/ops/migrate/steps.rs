@@ -132,8 +132,9 @@ impl Source for Migration<'_, '_> {
         target.check_upload(survey.data_bytes).await?;
         let mut session =
             Session::open(source, self.workspace.clone(), self.environment.clock.clone())?;
-        let staged =
+        let mut staged =
             Box::pin(self.transfer(&mut session, &mut target, &survey, staging, reporter)).await?;
+        staged.request.applies_users = survey.weakening(&self.destination.loaded.spec).is_some();
         self.source = Some(session.source);
         Ok(staged)
     }

@@ -31,7 +31,7 @@ impl Weakening {
     pub(crate) fn consent(self) -> Consent<'static> {
         let danger = match self {
             Self::Disables => {
-                "this restore DISABLES AUTHENTICATION, so every client can read and write all keys until you enable it again"
+                "this restore DISABLES AUTHENTICATION, so every client can read and write all keys until it is enabled again"
             }
             Self::MayDisable => {
                 "this restore may disable authentication or bring back other users, roles and passwords, because it is not known in advance whether its source has authentication enabled"
@@ -43,7 +43,7 @@ impl Weakening {
                 "this restore may disable authentication or bring back other users, roles and passwords, because the agent cannot read the current ones"
             }
             Self::LacksAuthOfSpec => {
-                "the spec enables authentication, but the data is not known to have it enabled, so every client can read and write all keys for some seconds, until this command has created the spec's users and enabled it"
+                "the spec enables authentication, but the data is not known to have it enabled, so every client that reaches a member can read and write all keys until this command has created the spec's users and enabled it"
             }
         };
         Consent { danger, options: &["--allow-weaker-auth"] }

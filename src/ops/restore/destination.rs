@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use control::recovery::Recovery;
 use host::{
-    problem::{AdvisedCommand, Remedy},
+    problem::{AdvisedCommand, ProblemCode, Remedy},
     remote_hosts, serde_name,
 };
 use plan::view::PlanView;
@@ -16,7 +16,7 @@ use spec::{
 };
 use tonic::{Code, Status, transport::Channel};
 use wire::agentpb::{
-    ApplyRequest, PlanRequest, PlanResponse, RecoverRequest, agent_client::AgentClient,
+    ApplyRequest, PlanRequest, RecoverRequest, agent_client::AgentClient,
     progress::Outcome as Verdict,
 };
 
@@ -196,7 +196,7 @@ impl Destination<'_> {
         formed
     }
 
-    /// Applies the cluster's spec again if it declares users, which the restored data has replaced.
+    /// Checks that the cluster has its spec's users, and applies those that the agents have not.
     pub(super) async fn enforce_users(
         &self,
         agent: &mut AgentClient<Channel>,
@@ -204,17 +204,26 @@ impl Destination<'_> {
     ) -> Result<(), Failure> {
         let Some(spec) = access::spec_with_accounts(agent).await else { return Ok(()) };
         let unenforced = || {
-            let text = "the cluster has the data, but the spec's users could not be applied to it, so removed users may be back, or authentication may be off";
+            let text = "the cluster has the data, but the spec's users could not be applied to it, so removed users may be back, or clients may not be admitted yet";
             let apply = AdvisedCommand::Apply { file: None };
             Failure::failed(text).with_remedy(Remedy::run("correct any cause, and run", apply))
         };
         let (source, text) = (spec.source, spec.text);
         let request = PlanRequest { source: source.clone(), text: text.clone() };
+        let Ok(plan) = Box::pin(agent.plan(request)).await else { return Err(unenforced()) };
+        let (steps, view) = (plan.get_ref().steps, PlanView::parse(&plan.get_ref().json));
+        let changes = view.account_changes().count();
+        // The agents have applied them, and the rest of the plan concerns single nodes.
+        if changes == 0 && view.concerns_only_nodes() {
+            let status = connect::status(agent).await?;
+            return if status.has(&ProblemCode::ClientsConfined) {
+                Err(unenforced())
+            } else {
+                Ok(())
+            };
+        }
         // The operator has not asked for any other change that is pending.
-        let is_limited = |plan: PlanResponse| {
-            u32::try_from(PlanView::parse(&plan.json).account_changes().count()) == Ok(plan.steps)
-        };
-        if !Box::pin(agent.plan(request)).await.is_ok_and(|it| is_limited(it.into_inner())) {
+        if u32::try_from(changes) != Ok(steps) {
             return Err(unenforced());
         }
         let request =

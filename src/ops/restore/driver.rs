@@ -115,7 +115,7 @@ pub(crate) async fn drive(
         Box::pin(source.finish(agent, reporter)).await?;
         secured?;
     } else if outcome.code() == HELD && access::spec_with_accounts(agent).await.is_some() {
-        reporter.error("Once the restored cluster serves, run `etcd-manager apply`, even while a host is down. Until then, it has the users of the restored data instead of the spec's.");
+        reporter.error("Once the restore has finished, run `etcd-manager plan` to check that the cluster has the spec's users.");
     }
     Ok(Ending::Performed(outcome))
 }

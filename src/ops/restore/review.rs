@@ -53,13 +53,14 @@ impl<'a> Job<'a> {
         source.v2().filter(|_| !self.arguments.discard_v2_keys)
     }
 
-    /// Builds the snapshot, also in a dry run. Damaged files may lead to another `source`.
+    /// Builds the snapshot, also in a dry run. Damaged files may lead to another `source`. Also
+    /// returns whether it may weaken access control.
     pub(super) async fn review(
         self,
         source: &mut RestoreSource<'a>,
         mut link: Option<&mut Link>,
         reporter: &mut dyn Reporter,
-    ) -> Result<Snapshot, Failure> {
+    ) -> Result<(Snapshot, bool), Failure> {
         let Self { arguments, spec, backups, is_new, environment, .. } = self;
         // The size of a backed-up state is known only once it has been read.
         let bytes = if matches!(source, RestoreSource::Backup(_)) { 0 } else { source.bytes() };
@@ -120,7 +121,7 @@ impl<'a> Job<'a> {
             None => access::of_new_cluster(source, spec, &backups.catalog),
         };
         weakening.map_or(Ok(()), |it| it.confirm(arguments, reporter))?;
-        Ok(snapshot)
+        Ok((snapshot, weakening.is_some()))
     }
 
     /// Asks the agents, if there are any. Returns their evidence about a cluster that exists.

@@ -40,6 +40,7 @@ pub(super) struct Selected<'a> {
     job: Job<'a>,
     source: RestoreSource<'a>,
     snapshot: Snapshot,
+    weakens_access: bool,
     /// `None` until the hosts have been set up.
     link: Option<Link>,
 }
@@ -72,14 +73,15 @@ impl<'a> Source for Stored<'a> {
             return Ok(announce(earlier, reporter));
         }
 
-        let snapshot = Box::pin(job.review(&mut source, link.as_mut(), reporter)).await?;
+        let (snapshot, weakens_access) =
+            Box::pin(job.review(&mut source, link.as_mut(), reporter)).await?;
         Box::pin(target.check(job, reporter)).await?;
         if let Some(link) = &mut link {
             link.check_upload(&snapshot, is_dry_run).await?;
             job.refuse_repetition(&mut link.agent, &source, &snapshot).await?;
         }
         let verdict = target.verdict(link.is_some());
-        let reviewed = Selected { job, source, snapshot, link };
+        let reviewed = Selected { job, source, snapshot, weakens_access, link };
         Ok(Review::Passed { reviewed, is_new, verdict })
     }
 
@@ -97,7 +99,7 @@ impl<'a> Source for Stored<'a> {
 
     async fn stage(
         &mut self,
-        Selected { job, source, mut snapshot, .. }: Selected<'a>,
+        Selected { job, source, mut snapshot, weakens_access, .. }: Selected<'a>,
         staging: &mut Staging,
         reporter: &mut dyn Reporter,
     ) -> Result<Staged, Failure> {
@@ -130,6 +132,7 @@ impl<'a> Source for Stored<'a> {
             snapshot_bytes: snapshot.bytes,
             snapshot_recipe: job.recipe(&source),
             no_backup: arguments.no_backup,
+            applies_users: weakens_access,
             trust_records: arguments.trust_records,
             skip_space_check: arguments.skip_space_check,
             ..RecoverRequest::default()

@@ -1,4 +1,4 @@
-//! Keeps a new cluster off the network until its authentication is enabled. etcd cannot start with
+//! Keeps a new or restored cluster off the network until its authentication is enabled. etcd cannot start with
 //! authentication, so the members first serve clients only on loopback.
 
 use super::Launch;

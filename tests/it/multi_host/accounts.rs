@@ -31,11 +31,10 @@ fn append(hosts: &Hosts, tables: &str) -> Result<()> {
     Ok(fs::write(hosts.spec(), fs::read_to_string(hosts.spec())? + tables)?)
 }
 
-/// Creates the cluster while a client with a certificate but no user keeps trying to write.
-fn create(server: Kind) -> Result<Hosts> {
-    let hosts = Hosts::initialized_with(Profile::of(server), &["--auth"])?;
-    let applying = hosts.run_in_background(&["apply"]);
-    while !applying.is_finished() {
+/// Runs a command while a client with a certificate but no user keeps trying to write.
+fn run_against_a_stranger(hosts: &Hosts, command: &[&str]) -> Result<()> {
+    let running = hosts.run_in_background(command);
+    while !running.is_finished() {
         let put = hosts.etcdctl_as(
             "app",
             &[15, 16, 17],
@@ -43,11 +42,25 @@ fn create(server: Kind) -> Result<Hosts> {
         )?;
         ensure!(put.code != 0, "a client without a user could write");
     }
-    let applied = joined(applying)?;
-    ensure!(applied.code == 0, "{applied:?}");
+    let output = joined(running)?;
+    ensure!(output.code == 0, "{output:?}");
     ensure!(hosts.succeed(&["ctl", "get", "early"])?.is_empty());
+    Ok(())
+}
+
+fn create(server: Kind) -> Result<Hosts> {
+    let hosts = Hosts::initialized_with(Profile::of(server), &["--auth"])?;
+    run_against_a_stranger(&hosts, &["apply"])?;
     expect(&hosts, "user add web --prefix /web/", 0, "grant read-write on prefix \"/web/\"")?;
     Ok(hosts)
+}
+
+/// Saves a snapshot without authentication, and returns the command that restores it.
+fn save_open_snapshot(hosts: &Hosts) -> Result<[&'static str; 5]> {
+    expect(hosts, "ctl auth disable", 0, "")?;
+    expect(hosts, "ctl snapshot save open.db --endpoints https://10.0.34.15:2379", 0, "")?;
+    expect(hosts, "apply", 0, "enable authentication")?;
+    Ok(["restore", "--from-snapshot", "open.db", "--yes", "--allow-weaker-auth"])
 }
 
 fn applications_are_confined(server: Kind) -> Result<()> {
@@ -114,6 +127,7 @@ fn applications_are_confined(server: Kind) -> Result<()> {
     ensure!(removed.code == 0 && removed.out.contains("revoked  web"), "{removed:?}");
     expect(&hosts, "user add web --role web", 5, "--renew")?;
     expect(&hosts, "user remove root", 5, "root")?;
+    run_against_a_stranger(&hosts, &save_open_snapshot(&hosts)?)?;
     hosts.shell(
         15,
         &format!("curl -fsS http://{}:2381/metrics | grep etcd_server_has_leader", hosts.host(16)),
@@ -155,6 +169,28 @@ fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
         until_blocking(SOON, "etcd has a leader", || expect(&hosts, "user list", 0, "db"))?;
         // Stock etcd cannot be restarted now, so the user's connections stay open.
         expect(&hosts, "user remove db", i32::from(server != Kind::Ours), "revoked  db")?;
+    }
+    Ok(())
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
+fn soak_access_that_the_spec_has_withdrawn_stays_withdrawn() -> Result<()> {
+    for server in [Kind::Ours, Kind::Real37] {
+        let mut hosts = create(server)?;
+        let restore = save_open_snapshot(&hosts)?;
+        let old = pids(&hosts.status_of(15)?)?;
+        fs::write(hosts.spec(), fs::read_to_string(hosts.spec())?.replace("/web/", "/new/"))?;
+        expect(&hosts, "apply", 0, "revoke")?;
+        let new = pids(&hosts.status_of(15)?)?;
+        assert_eq!(old == new, server == Kind::Ours, "only a restart ends watches");
+
+        // The agents need no third host to apply the users before they admit clients.
+        hosts.power_off(17)?;
+        until_blocking(SOON, "etcd has a leader", || expect(&hosts, "user list", 0, "web"))?;
+        run_against_a_stranger(&hosts, &restore)?;
+        expect(&hosts, "ctl --client web put /new/a one", 0, "OK")?;
+        expect(&hosts, "ctl --client web put /web/a one", 1, "permission denied")?;
     }
     Ok(())
 }

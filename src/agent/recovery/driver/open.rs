@@ -153,14 +153,18 @@ impl RecoveryDriver {
         if healthy < members / 2 + 1 {
             return self.wait_or_fail(recovery, spec, lineage, &observation).await;
         }
+        if let Some(next) = self.admit_clients(recovery, spec, &observation).await? {
+            return Ok(next);
+        }
         let lost = self.uninstallable(recovery, spec, lineage).len();
         if placed.len() + lost < members && self.lasted() < SERVING_MISSING_MAX {
             return Ok(Next::Round);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
         let so_far = if healthy < members { " healthy so far" } else { "" };
+        let only = if observation.is_confined(spec) { " only on loopback" } else { "" };
         let serves = format!(
-            "the recovered cluster (epoch {epoch}) is serving, with {healthy} of {members} members{so_far}"
+            "the recovered cluster (epoch {epoch}) is serving{only}, with {healthy} of {members} members{so_far}"
         );
         let outcome = Outcome::of(recovery).into_iter().flat_map(|outcome| outcome.lines());
         let text = [serves].into_iter().chain(outcome).collect::<Vec<_>>().join("; ");

@@ -85,6 +85,7 @@ fn request(state: &ControlState) -> RecoveryRequest {
         restart_failed: true,
         addresses: Addresses::Unchanged,
         prepared: None,
+        applies_users: false,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,
