@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use backup::{
-    BackupId, JobRecord, KeySample, Keyring, LiveKeys, Manifest, Scratch, SnapshotUse, Verified,
+    BackupId, JobRecord, KeySample, Keyring, LiveKeys, Manifest, Scratch, SnapshotUse, Store,
+    Verified,
 };
 use base::VerificationLevel;
 use disk::{Disk, Open};
@@ -103,8 +104,7 @@ fn run(
     let mut destination =
         Destination::open(writer, to, credentials, keyring.clone(), request.runner, environment)?;
     let earlier = destination.earlier()?;
-    let reason = reason_to_encrypt(destination.store.is_local(), &earlier.manifests);
-    require_key(request, &keyring, reason)?;
+    require_key(request, &keyring, reason_to_encrypt(&destination, &earlier.manifests))?;
 
     let snapshot = scratch.join("snapshot.db");
     let had_v2_keys = earlier.previous().is_some_and(|it| it.facts.v2.is_some());
@@ -191,13 +191,19 @@ fn keyring(request: &CreateRequest, disk: &dyn Disk) -> Result<Keyring, Failure>
 }
 
 /// Why a backup needs a key, as far as that is known without its snapshot.
-fn reason_to_encrypt(is_local: bool, earlier: &[Manifest]) -> Option<&'static str> {
-    if earlier.iter().any(|it| !it.recipients.is_empty()) {
+fn reason_to_encrypt(destination: &Destination<'_>, earlier: &[Manifest]) -> Option<&'static str> {
+    let is_encrypted = |it: &Manifest| !it.recipients.is_empty();
+    if earlier.iter().any(is_encrypted) {
         Some("earlier backups of this job are encrypted")
     } else if earlier.first().and_then(Manifest::job).is_some_and(|it| it.is_kubernetes) {
         Some(KUBERNETES)
+    } else if !destination.store.is_local() {
+        Some("it goes to an object store")
     } else {
-        (!is_local).then_some("it goes to an object store")
+        // A job that has lost its state directory cannot tell which subdirectory was its own.
+        let mut others = destination.siblings.iter().flat_map(Store::list).flatten();
+        (earlier.is_empty() && others.any(|it| it.manifest.as_ref().is_ok_and(is_encrypted)))
+            .then_some("other backups with this --name in the destination are encrypted")
     }
 }
 
@@ -318,7 +324,7 @@ fn setup_warnings(
     {
         warnings.push(format!("the backups made with `{}` belong to another job, and this one does not prune them. If that job no longer runs, delete their files", other.owner.escape_debug()));
     }
-    if earlier.last.is_none() && destination.siblings > 0 {
+    if earlier.last.is_none() && !destination.siblings.is_empty() {
         let advice = if request.job.is_some() {
             ""
         } else {

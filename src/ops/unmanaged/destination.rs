@@ -89,8 +89,8 @@ fn uuid_of_job(job: &str) -> uuid::Uuid {
 /// A writer's subdirectory. Calls to an object store are retried.
 pub(super) struct Destination<'a> {
     pub(super) store: Directory,
-    /// The number of other writers' subdirectories with the same cluster name.
-    pub(super) siblings: usize,
+    /// Other writers' subdirectories with the same cluster name.
+    pub(super) siblings: Vec<Store>,
     /// Set if an earlier run has stored a backup in the subdirectory, and that is gone.
     pub(super) has_vanished: bool,
     writer: &'a WriterState,
@@ -126,7 +126,7 @@ impl<'a> Destination<'a> {
                 // Once the subdirectory has been seen, this run does not create it again.
                 let seen = disk.create_dir_all(&dir).and_then(|()| store.exists());
                 let found = seen.and_then(|_| backup::stores_in(disk, &dir, None));
-                // Other writers' subdirectories are only counted. `earlier` lists this one's.
+                // Other writers' subdirectories may be unreadable. `earlier` lists this one's.
                 (store, dir, found.map(|all| all.into_iter().flatten().collect()))
             };
         let found = found.map_err(|error| unusable(&root, &error, runner))?;
@@ -137,12 +137,12 @@ impl<'a> Destination<'a> {
             );
             return Err(Failure::new(REFUSED, text));
         }
-        let siblings = found.iter().filter(|it| it.is_named(name) && !it.is_of(name, uuid)).count();
+        let siblings = found.into_iter().filter(|it| it.is_named(name) && !it.is_of(name, uuid));
         Ok(Self {
             has_vanished: store.is_local()
                 && store.clone().registered_in(&writer.dir).exists().is_err(),
             store: Directory::claim(store.with_keyring(keyring).with_meter(meter)),
-            siblings,
+            siblings: siblings.collect(),
             writer,
             runner,
             retries,

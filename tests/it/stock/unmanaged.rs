@@ -259,6 +259,7 @@ async fn keys_return_from_a_backup_a_snapshot_and_an_export() -> Result<()> {
     }
     shell.run(0, "cp -a b mixed")?;
     let said = shell.says(5, &format!("{CREATE} --to mixed"), "--no-encryption")?;
+    shell.says(5, &format!("{CREATE} --to mixed --state-dir lost"), "--no-encryption")?;
     shell.run(0, "diff -r b mixed")?;
     ensure!(shell.json(0, said.lines().last().context("a command")?)?["encrypted"] == false);
     restore_export(&mut cluster, &shell, "--from b --key-file k", &expected)
