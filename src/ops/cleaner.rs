@@ -7,6 +7,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use disk::Disk;
+
 /// A line of input makes it keep the files.
 const SCRIPT: &str = r#"read -r line || exec rm -rf -- "$0"*"#;
 
@@ -42,6 +44,32 @@ impl Drop for Cleaner {
     }
 }
 
+/// Has `write` create a file or directory under a temporary name, and then renames it to `path`. An
+/// error or a kill leaves nothing behind.
+///
+/// # Errors
+/// `AlreadyExists` if `path` exists, or the error of `write`.
+pub fn write_new(
+    disk: &dyn Disk,
+    path: &Path,
+    write: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let require_new = || match path.symlink_metadata() {
+        Ok(_) => Err(io::Error::from(io::ErrorKind::AlreadyExists)),
+        Err(_) => Ok(()),
+    };
+    require_new()?;
+    // The cleaner removes every path with this start, so no other file may have it.
+    let draft = path.with_added_extension(format!("part-{}", uuid::Uuid::new_v4().simple()));
+    if draft == path {
+        return Err(io::ErrorKind::InvalidFilename.into());
+    }
+    let _cleaner = Cleaner::start(&draft);
+    write(&draft)?;
+    require_new()?;
+    disk.rename(&draft, path)
+}
+
 #[cfg(test)]
 mod tests {
     use disk::RealDisk;
@@ -59,5 +87,20 @@ mod tests {
         assert_eq!(files.each_ref().map(|it| it.exists()), [true; 3]);
         drop(Cleaner::start(&files[0]).unwrap());
         assert_eq!(files.each_ref().map(|it| it.exists()), [false, false, true]);
+
+        // The name of another file starts with this one.
+        let (out, count) =
+            (parent.path().join("a"), || RealDisk.list(parent.path()).unwrap().len());
+        let write = |draft: &Path| disk::replace(&RealDisk, draft, b"secret");
+        let fail =
+            |draft: &Path| write(draft).and_then(|()| Err(io::ErrorKind::StorageFull.into()));
+        write_new(&RealDisk, &out, fail).unwrap_err();
+        assert_eq!(count(), 1);
+        write_new(&RealDisk, &out, write).unwrap();
+        assert_eq!(
+            write_new(&RealDisk, &out, write).unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
+        assert!(count() == 2 && out.exists() && files[2].exists());
     }
 }

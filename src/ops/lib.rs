@@ -9,7 +9,7 @@ pub mod backup_setup;
 pub mod ca_archive;
 pub mod catalog;
 pub mod certificates;
-mod cleaner;
+pub mod cleaner;
 pub mod connect;
 pub mod consent;
 pub mod control_group;

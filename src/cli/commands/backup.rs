@@ -23,7 +23,7 @@ use ops::{
         latest,
         restore_point::{PointRequest, TimeRule, choose_and_read, fault_lines},
     },
-    connect,
+    cleaner, connect,
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     prune::Pruning,
@@ -308,15 +308,17 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         if served.is_none_or(|served| served > revision) {
             latest::confirm(&backups, &export.selector, point, false, ui)?;
         }
-        // An interrupted export leaves a part of the file, so that is ignored beforehand.
         if !out.exists() {
             pki::gitignore::add_if_near(out);
         }
-        let written = ui
-            .quiet_step(&format!("Exporting revision {revision}"))
-            .metered(&environment.meter, |_| {
-                backups.catalog.unpack_at(disk, point.manifest, revision, History::Kept, out)
-            });
+        let written = ui.quiet_step(&format!("Exporting revision {revision}")).metered(
+            &environment.meter,
+            |_| {
+                cleaner::write_new(disk, out, |draft| {
+                    backups.catalog.unpack_at(disk, point.manifest, revision, History::Kept, draft)
+                })
+            },
+        );
         written.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 Failure::failed(format!("{} already exists; choose a new file name", out.display()))

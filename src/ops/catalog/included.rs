@@ -145,8 +145,12 @@ impl Files {
         Ok(files)
     }
 
-    /// Creates `dir`, which must not exist, and returns the number of files written below it.
-    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<usize> {
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Creates `dir`, which must not exist, and writes the files below it.
+    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(dir)?;
         for (path, content) in &self.0 {
             let path = dir.join(path);
@@ -154,7 +158,7 @@ impl Files {
             let file = disk.open(&path, Open::CreateNew)?;
             file.write_at(content, 0).and_then(|()| file.sync())?;
         }
-        Ok(self.0.len())
+        Ok(())
     }
 }
 

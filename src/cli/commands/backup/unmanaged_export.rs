@@ -8,6 +8,7 @@ use ops::{
         included::{Files, shortfall},
         loss,
     },
+    cleaner,
     environment::Environment,
     outcome::{Failure, USAGE},
     reporter::Reporter,
@@ -94,8 +95,8 @@ pub(super) fn finish(
     );
     if let Some((files, job)) = Files::of(catalog, manifest)?.zip(manifest.job()) {
         let dir = files_dir(out);
-        let count = files
-            .write(disk, &dir)
+        let count = files.count();
+        cleaner::write_new(disk, &dir, |draft| files.write(disk, draft))
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", dir.display())))?;
         pki::gitignore::add_if_near(&dir);
         let host = job.host.escape_debug();

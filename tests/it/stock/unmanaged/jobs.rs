@@ -47,7 +47,7 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     ensure_safety_eq!(shell.run(0, &plan)?, "create        /app/c\n");
 
     restore_export(&mut cluster, &shell, &source, &expected)?;
-    shell.run(0, "cmp token e.db.files$PWD/token; rm e.db")?;
+    shell.run(0, "cmp token e.db.files$PWD/token && ! ls e.db*.part-* && rm e.db")?;
     shell.run(1, &format!("etcd-manager backup export e.db {source}"))?;
     ensure!(shell.json(0, &job)?["starts_epoch"] == true);
     shell.run(0, &verify)?;
