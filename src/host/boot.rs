@@ -153,7 +153,7 @@ pub fn overwritten_units(state_dir: &Path, node: &NodeSpec) -> Vec<PathBuf> {
         note.node == node.name
             && note.is_in_force
             && unit::name(file).is_some_and(|name| Service::of_unit(name).is_none())
-            && std::fs::read_to_string(file)
+            && disk::read_small_text(file)
                 .is_ok_and(|text| !text.is_empty() && !marks::is_own_service_file(&text))
             && ejected::unit_of(&node.data_dir).is_none()
     });

@@ -32,7 +32,7 @@ mod start_error;
 mod storage;
 mod tasks;
 
-pub use boot::marks::{is_own_options_file, is_own_service_file};
+pub use boot::marks::{is_foreign_service_file, is_own_options_file, is_own_service_file};
 pub use boot::{
     BootError, commands as unit_commands, ejected, installed as installed_unit, other_etcd,
     overwritten_units, reclaim_units, service::agent_pid_file,

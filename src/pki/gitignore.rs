@@ -71,7 +71,11 @@ pub fn is_in_repository(path: &Path) -> bool {
 
 fn append(dir: &Path, names: &[&str], mode: u32) -> io::Result<()> {
     let file = dir.join(FILE);
-    let text = addition(&String::from_utf8_lossy(&fs::read(&file).unwrap_or_default()), names);
+    let present = match disk::read_small(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read?,
+    };
+    let text = addition(&String::from_utf8_lossy(&present), names);
     // git does not follow a link either.
     if text.is_empty() || file.is_symlink() {
         return Ok(());
@@ -112,6 +116,18 @@ mod tests {
     fn only_the_outermost_paths_below_a_directory_get_a_rule() {
         let paths = ["/r/d/n1", "/r/d", "/r", "/r/../x", "/var/b", "/r/b/etcd"].map(Path::new);
         assert_eq!(outermost(Path::new("/r"), &paths), ["b/etcd", "d"]);
+    }
+
+    #[test]
+    fn an_oversized_file_is_not_changed() {
+        let (dir, bytes) = (tempfile::tempdir().unwrap(), disk::SMALL_BYTES_MAX + 1);
+        let file = fs::File::create(dir.path().join(FILE)).unwrap();
+        file.set_len(bytes).unwrap();
+        assert_eq!(
+            append(dir.path(), &["a"], 0o644).unwrap_err().kind(),
+            io::ErrorKind::FileTooLarge
+        );
+        assert_eq!(file.metadata().unwrap().len(), bytes);
     }
 
     #[test]

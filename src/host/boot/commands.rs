@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -41,7 +41,7 @@ fn command(unit: &str, settings: &UnitSettings) -> Option<UnitCommand> {
         Vec::from_iter(settings.list("Environment").into_iter().filter_map(shlex::split).flatten());
     let mut denied = Vec::new();
     for file in settings.list("EnvironmentFile").into_iter().map(|it| it.trim_start_matches('-')) {
-        match fs::read_to_string(file) {
+        match disk::read_small_text(file) {
             Ok(text) => pairs.extend(assignments(&text)),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 denied.push(file.to_owned());

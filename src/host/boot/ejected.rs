@@ -15,7 +15,7 @@ use spec::{DataPaths, Launch};
 
 use crate::{
     boot::{
-        marks::is_own_service_file,
+        marks::is_foreign_service_file,
         replaced::{self, Before},
         service::Service,
         unit::{self, ADMIN_UNITS, NODES},
@@ -82,7 +82,7 @@ fn find(units: &Path, data_dir: &Path) -> Option<String> {
     items.filter_map(|item| item.file_name().into_string().ok()).find(|name| {
         name.contains("etcd")
             && name.ends_with(".service")
-            && fs::read_to_string(units.join(name))
+            && disk::read_small_text(units.join(name))
                 .is_ok_and(|text| text.lines().any(|line| line == mark))
     })
 }
@@ -95,10 +95,10 @@ pub fn choose_name(state_dir: &Path, node: &str, is_alone: bool) -> Option<Strin
     let adopted = notes.filter_map(|(file, _)| unit::name(&file).map(str::to_owned));
     let usual = is_alone.then(|| NODES.to_owned());
     adopted.chain(usual).chain([format!("etcd-{node}.service")]).find(|name| {
-        let text = unit::paths(name, "").iter().find_map(|file| fs::read_to_string(file).ok());
+        let file = unit::paths(name, "").into_iter().find(|file| file.exists());
         name.contains("etcd")
             && Service::of_unit(name).is_none()
-            && text.is_none_or(|text| is_own_service_file(&text))
+            && !file.is_some_and(|file| is_foreign_service_file(&file))
     })
 }
 
@@ -139,9 +139,9 @@ fn keep_adopted_settings(
             continue;
         }
         if file == own {
-            kept.push((unit::drop_in(name, "dependencies.conf"), fs::read_to_string(&file)?));
+            kept.push((unit::drop_in(name, "dependencies.conf"), disk::read_small_text(&file)?));
         } else if note.before == Before::Nothing && file.ends_with(format!("adopted-{name}.conf")) {
-            kept.push((unit::drop_in(name, "resources.conf"), fs::read_to_string(&file)?));
+            kept.push((unit::drop_in(name, "resources.conf"), disk::read_small_text(&file)?));
         } else if file.parent() == own.parent() {
             write(disk, &file, "# Overrides a drop-in of an earlier unit with this name.\n")?;
         }
@@ -181,7 +181,7 @@ mod tests {
         let launch = Launch { binary: "/opt/etcd".into(), user: None, environment: [].into() };
         let paths = DataPaths { data_dir: "/var/lib/etcd-manager/n10".into(), wal_dir: None };
         let text = unit_text(&launch, &paths, Path::new("/etc/etcd/prod/n10.env"));
-        assert!(!is_own_service_file(&text));
+        assert!(!crate::is_own_service_file(&text));
         write(&disk::RealDisk, &dir.path().join("etcd.service.saved"), &text).unwrap();
         assert_eq!(find(dir.path(), &paths.data_dir), None);
         write(&disk::RealDisk, &dir.path().join(NODES), &text).unwrap();

@@ -27,7 +27,7 @@ pub fn check(settings: &HostSettings) -> Option<(PathBuf, PathBuf)> {
     let (file, copy) = (Path::new(ADMIN_UNITS).join(NODES), settings.state_dir.join(NODES));
     let is_adopted = replaced::all(&settings.state_dir).iter().any(|(path, _)| *path == file);
     let text =
-        if is_adopted || !file.exists() { None } else { Some(fs::read_to_string(&file).ok()?) };
+        if is_adopted || !file.exists() { None } else { Some(disk::read_small_text(&file).ok()?) };
     let is_overwritten = compare(&*settings.disk, text.as_deref(), &copy)
         .inspect_err(|error| tracing::debug!("cannot update {}: {error}", copy.display()));
     is_overwritten.ok()?.then_some((file, copy))

@@ -1,6 +1,8 @@
 //! Distinguishes the manager's init scripts, units and drop-ins from those of another etcd, which
 //! may mention the manager in a comment or a path.
 
+use std::{io::ErrorKind, path::Path};
+
 /// Each file that any release has written has a line that starts with one of these.
 const HEADERS: [&str; 6] = [
     "Documentation=man:etcd-manager(1)",
@@ -26,6 +28,16 @@ pub fn is_own_service_file(text: &str) -> bool {
             || code.contains("/etcd-manager agent")
             || code.contains("etcd-manager agent --")
     })
+}
+
+/// Whether a script or unit exists and belongs to another installation. The manager writes no
+/// oversized one.
+#[must_use]
+pub fn is_foreign_service_file(file: &Path) -> bool {
+    disk::read_small(file).map_or_else(
+        |error| error.kind() == ErrorKind::FileTooLarge,
+        |text| !is_own_service_file(&String::from_utf8_lossy(&text)),
+    )
 }
 
 /// Whether a file such as `/etc/default/etcd` holds the agent's options.
@@ -104,6 +116,7 @@ mod tests {
         ] {
             check_service_file(text, false);
         }
+        assert!(is_foreign_service_file("/dev/zero".as_ref()));
         for text in [
             "# Before migrating, read etcd-manager-agent(1).\nDAEMON_ARGS=--name=a\n",
             "DAEMON_ARGS='--config-file /srv/etcd-manager/etcd.yml'\n",

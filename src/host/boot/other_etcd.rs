@@ -1,7 +1,7 @@
 //! Detects another etcd installation that can harm the nodes of this host: through its service at
 //! the next boot, or through its package's removal scripts.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use crate::boot::unit;
 
@@ -45,7 +45,7 @@ pub fn enabled_service() -> Option<Hazard> {
 #[must_use]
 pub fn package(data_dir: &Path, wal_dir: Option<&Path>, user: Option<&str>) -> Option<Hazard> {
     let name = ["etcd-server", "etcd"].into_iter().find(|name| {
-        let script = fs::read_to_string(format!("/var/lib/dpkg/info/{name}.postrm"));
+        let script = disk::read_small_text(format!("/var/lib/dpkg/info/{name}.postrm"));
         script.is_ok_and(|text| text.contains(PURGED_DIR))
     })?;
     let purged =

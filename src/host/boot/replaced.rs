@@ -68,7 +68,7 @@ impl Before {
 /// Whether `path` is one of the manager's own files.
 pub(crate) fn is_own(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
-    is_file && fs::read_to_string(path).is_ok_and(|text| is_own_service_file(&text))
+    is_file && disk::read_small_text(path).is_ok_and(|text| is_own_service_file(&text))
 }
 
 /// Saves the original and writes `own` in its place. Does nothing if the file is already replaced.
@@ -88,7 +88,7 @@ pub(crate) fn put_own(
     let copy = copy_of(&settings.state_dir, path);
     disk.create_dir_all(copy.parent().ok_or(ErrorKind::InvalidInput)?)?;
     let note = Replaced { before: Before::of(path)?, ..note };
-    let kept = if note.before == Before::File { Some(fs::read(path)?) } else { None };
+    let kept = if note.before == Before::File { Some(disk::read_small(path)?) } else { None };
     if let Some(kept) = &kept {
         replace(disk, &copy, kept)?;
     }
@@ -135,7 +135,7 @@ pub(crate) fn all(state_dir: &Path) -> Vec<(PathBuf, Replaced)> {
 pub(crate) fn restore(settings: &HostSettings, path: &Path, note: &Replaced) -> io::Result<()> {
     let copy = copy_of(&settings.state_dir, path);
     let is_restored = match (&note.before, Before::of(path)?) {
-        (Before::File, Before::File) => fs::read(path)? == fs::read(&copy)?,
+        (Before::File, Before::File) => disk::read_small(path)? == disk::read_small(&copy)?,
         (before, now) => *before == now,
     };
     if is_restored {
@@ -147,7 +147,7 @@ pub(crate) fn restore(settings: &HostSettings, path: &Path, note: &Replaced) -> 
         ));
     }
     match &note.before {
-        Before::File => replace_keeping(path, &fs::read(path)?, &fs::read(&copy)?),
+        Before::File => replace_keeping(path, &disk::read_small(path)?, &disk::read_small(&copy)?),
         Before::Nothing => settings.disk.remove_file(path),
         Before::Link(target) => {
             let mut draft = OsString::from(path);

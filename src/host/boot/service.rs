@@ -47,7 +47,8 @@ impl Service {
     /// The service of the agent with this state directory. An earlier choice is kept.
     pub(crate) fn choose(state_dir: &Path, cluster: &str) -> Self {
         let mut written = replaced::all(state_dir).into_iter();
-        let chosen = written.find_map(|(file, _)| Self::named_in(&fs::read_to_string(file).ok()?));
+        let chosen =
+            written.find_map(|(file, _)| Self::named_in(&disk::read_small_text(file).ok()?));
         chosen.unwrap_or_else(|| {
             if is_packaged_taken(state_dir) { Self::of_cluster(cluster) } else { Self::packaged() }
         })
@@ -73,7 +74,7 @@ impl Service {
         let items = DIRS.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
         let mut files = items.flatten().map(|item| item.path()).filter(|it| replaced::is_own(it));
         files.find(|file| {
-            let text = fs::read_to_string(file).unwrap_or_default();
+            let text = disk::read_small_text(file).unwrap_or_default();
             Self::named_in(&text).as_ref() == Some(self)
                 && started_state_dir(&text).is_some_and(|dir| dir != state_dir)
         })

@@ -12,7 +12,10 @@ use supervise::{child, discover::has_shim};
 
 use crate::{
     boot::{
-        marks::is_own_service_file, replaced::is_own, script, service::Service,
+        marks::{is_foreign_service_file, is_own_service_file},
+        replaced::is_own,
+        script,
+        service::Service,
         settings::UnitSettings,
     },
     host::HostSettings,
@@ -96,7 +99,7 @@ fn is_alias(path: &Path) -> bool {
 /// The file of `etcd.service`, if that is another installation's and starts at boot.
 pub(crate) fn enabled_foreign_etcd() -> Option<PathBuf> {
     let file = paths(NODES, "").into_iter().find(|file| file.exists())?;
-    let is_foreign = fs::read_to_string(&file).is_ok_and(|text| !is_own_service_file(&text));
+    let is_foreign = is_foreign_service_file(&file);
     let is_wanted = |dir: &str| Path::new(dir).join("multi-user.target.wants").join(NODES).exists();
     // `is-enabled` does not report on a unit that was generated from an init script.
     let is_enabled = || {
@@ -134,7 +137,7 @@ fn drop_ins(unit: &str) -> BTreeMap<String, PathBuf> {
 pub(crate) fn settings_of(unit: &str) -> UnitSettings {
     let main = paths(unit, "").into_iter().find(|file| file.exists());
     let files = main.filter(|file| !is_own(file)).into_iter().chain(drop_ins(unit).into_values());
-    let texts = files.filter_map(|file| fs::read_to_string(&file).ok().map(|text| (file, text)));
+    let texts = files.filter_map(|file| disk::read_small_text(&file).ok().map(|text| (file, text)));
     UnitSettings::parse(unit, &texts.collect::<Vec<_>>())
 }
 
@@ -164,7 +167,7 @@ fn is_ours(name: &str) -> bool {
     if path.symlink_metadata().is_ok() {
         return is_own(&path);
     }
-    let text = |dir: &&str| fs::read_to_string(Path::new(dir).join(name)).ok();
+    let text = |dir: &&str| disk::read_small_text(Path::new(dir).join(name)).ok();
     current_service().is_some()
         && OTHERS.iter().find_map(text).is_some_and(|it| is_own_service_file(&it))
 }
@@ -197,7 +200,7 @@ fn unit(pid: &str) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     let dirs = || [ADMIN_UNITS].into_iter().chain(OTHERS);
     let is_for_etcd = |unit: &&str| {
-        let texts = dirs().map(|dir| fs::read_to_string(Path::new(dir).join(unit)));
+        let texts = dirs().map(|dir| disk::read_small_text(Path::new(dir).join(unit)));
         unit.contains("etcd") || texts.flatten().any(|text| text.contains("etcd"))
     };
     let mut parts = groups.lines().flat_map(|line| line.rsplit('/'));

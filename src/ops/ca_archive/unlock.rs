@@ -1,7 +1,7 @@
 //! `--offline-key`: fetches the CA archive from the agents for one command. Its records are merged into
 //! the PKI directory. Its secrets stay in memory, unless this machine keeps its own copies.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use backup::Keyring;
 use base::certificates::EncryptedCa;
@@ -79,7 +79,7 @@ pub async fn unlock(
         let text = "you have no credentials for this cluster\nRun `etcd-manager context add`";
         return Err(Failure::new(REFUSED, text));
     };
-    if !fingerprints(&fs::read_to_string(&cacert)?).contains(&archive.fingerprint()) {
+    if !fingerprints(&disk::read_small_text(&cacert)?).contains(&archive.fingerprint()) {
         let text = format!(
             "the stored CA is not in {}\nIf the CA was replaced, get your new credentials from the operator who replaced it",
             shown(&cacert)

@@ -31,7 +31,7 @@ pub fn was_applied_last(loaded: &Loaded, applied: &SpecResponse) -> bool {
 /// ignored: without the record, a revert only needs a confirmation.
 pub fn remember(loaded: &Loaded, applied: Option<&SpecResponse>) {
     let file = &loaded.spec.source;
-    let is_saved = fs::read_to_string(file).is_ok_and(|text| text == loaded.text);
+    let is_saved = disk::read_small_text(file).is_ok_and(|text| text == loaded.text);
     let Some(path) = path().filter(|it| is_saved && !is_foreign(it)) else { return };
     let digest = applied.and_then(digest);
     let applied = applied.map(|it| it.revision).zip(digest.as_deref());

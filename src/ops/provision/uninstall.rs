@@ -226,7 +226,7 @@ fn list(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn has_mark(path: &Path, mark: &str) -> bool {
-    !path.is_symlink() && fs::read_to_string(path).is_ok_and(|text| text.contains(mark))
+    !path.is_symlink() && disk::read_small_text(path).is_ok_and(|text| text.contains(mark))
 }
 
 /// The names of the manager's units, with the agent's last.

@@ -1,7 +1,7 @@
 //! Lets `init --from` work in a directory that already has the spec, such as a clone. That file is
 //! trusted, unlike the stored spec, which any writer of the backups could have changed.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, path::Path};
 
 use disk::Disk;
 use pki::store::{AUTHORITY, ISSUERS, NEXT, Store};
@@ -44,16 +44,23 @@ pub(super) fn own_spec(
     Err(Failure::new(REFUSED, format!("nothing was written: {} {fault}\n{advice}", shown(file))))
 }
 
+/// The fingerprints in a CA bundle. Only a missing file counts as empty, because a directory without
+/// a CA gets the stored one.
+pub(super) fn cas_in(file: &Path) -> Result<Vec<String>, Failure> {
+    let text = backup::if_found(disk::read_small_text(file))
+        .map_err(|error| Failure::failed(format!("cannot read {}: {error}", shown(file))))?;
+    Ok(fingerprints(&text.unwrap_or_default()))
+}
+
 /// Refuses to replace the directory's CA with one that the operator does not know. Names prove
 /// nothing, and any writer of the backups can store a CA. After a rotation elsewhere, the operator's
 /// context has the new one.
 pub(super) fn check_stored_ca(pki: &Path, cluster: &str, stored: &str) -> Result<(), Failure> {
-    let read = |file: &Path| fingerprints(&fs::read_to_string(file).unwrap_or_default());
-    let mut known = read(&pki.join(AUTHORITY).join(BUNDLE_FILE));
+    let mut known = cas_in(&pki.join(AUTHORITY).join(BUNDLE_FILE))?;
     let Some(own) = known.first().cloned() else { return Ok(()) };
-    known.extend(read(&pki.join(NEXT).join(BUNDLE_FILE)));
+    known.extend(cas_in(&pki.join(NEXT).join(BUNDLE_FILE))?);
     let cacert = context::load()?.find(cluster).and_then(|it| it.cacert.clone());
-    known.extend(cacert.iter().flat_map(|file| read(file)));
+    known.extend(cacert.iter().flat_map(|file| cas_in(file).unwrap_or_default()));
     if known.iter().any(|it| it == stored) {
         return Ok(());
     }

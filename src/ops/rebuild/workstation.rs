@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     path::{Path, PathBuf, absolute},
 };
 
@@ -109,8 +108,7 @@ impl Recovered {
         let current = kit.ca.as_ref().filter(|ca| trusted.contains(&ca.fingerprint));
         let archive =
             current.map(|ca| CaArchive::decrypt(ca, source.store.keyring())).transpose()?;
-        let local = fs::read_to_string(pki.join(AUTHORITY).join(BUNDLE_FILE)).unwrap_or_default();
-        let local = fingerprints(&local).into_iter().next();
+        let local = in_place::cas_in(&pki.join(AUTHORITY).join(BUNDLE_FILE))?.into_iter().next();
         let fingerprint = archive.as_ref().map(CaArchive::fingerprint);
         let fingerprint = fingerprint.or_else(|| local.clone().filter(|it| trusted.contains(it)));
         if fingerprint.is_none() && stored.pki.is_some() {
@@ -261,7 +259,7 @@ impl Recovered {
         let old = context::load()?.find(name).cloned();
         // Any writer of the backups can store a CA, so the operator's own file must have it.
         let is_ours = |file: &PathBuf| {
-            let bundle = fingerprints(&fs::read_to_string(file).unwrap_or_default());
+            let bundle = in_place::cas_in(file).unwrap_or_default();
             !file.exists() || self.fingerprint.iter().any(|it| bundle.contains(it))
         };
         if old.as_ref().is_some_and(|it| !it.cacert.as_ref().is_some_and(is_ours)) {

@@ -78,7 +78,7 @@ impl Draft {
     }
 
     pub(super) fn read(&self) -> Result<String, Failure> {
-        fs::read_to_string(&self.path).map_err(|error| {
+        disk::read_small_text(&self.path).map_err(|error| {
             Failure::failed(format!("cannot read {}: {error}", self.path.display()))
         })
     }

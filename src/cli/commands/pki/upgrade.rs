@@ -1,7 +1,7 @@
 //! `pki upgrade`: corrects the certificates of a cluster that an earlier release created. Each step
 //! looks at the current state first, so running the command again resumes it.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use clap::Args;
 use ops::{
@@ -183,7 +183,7 @@ async fn update_file(found: &PkiLocation, agents: &Agents, ui: &mut Ui) {
 
 /// Returns whether the file has changed. Edits that are not applied yet are kept.
 async fn edit_file(local: &ClusterSpec, agents: &Agents) -> Result<bool, Failure> {
-    let before = fs::read_to_string(&local.source)?;
+    let before = disk::read_small_text(&local.source)?;
     let after = restricted(local, &before)?.text;
     if after == before {
         return Ok(false);

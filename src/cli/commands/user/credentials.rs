@@ -99,7 +99,7 @@ impl<'a> Credentials<'a> {
 
     /// The connection settings and the certificate, if the settings have the password in its file.
     pub(super) fn written(&self) -> Option<(String, Option<String>)> {
-        let read = |name: &str| std::fs::read_to_string(self.dir.join(name)).ok();
+        let read = |name: &str| disk::read_small_text(self.dir.join(name)).ok();
         let password = ("ETCDCTL_PASSWORD".to_owned(), read(PASSWORD_FILE)?.trim_end().to_owned());
         let (line, settings) =
             (variables::shell(&BTreeMap::from([password])), read(VARIABLES_FILE)?);

@@ -225,7 +225,7 @@ fn certificates(
 ) -> io::Result<()> {
     let disk = &*environment.disk;
     let copy = |name: &Path| {
-        disk::replace(disk, &pki.join(name), &fs::read(managed.join(name))?)?;
+        disk::replace(disk, &pki.join(name), &disk::read_small(managed.join(name))?)?;
         let mode = if name.to_string_lossy().ends_with("-key.pem") { 0o600 } else { 0o644 };
         fs::set_permissions(pki.join(name), Permissions::from_mode(mode))?;
         fs::File::open(pki.join(name))?.sync_all()

@@ -29,7 +29,7 @@ impl Placement {
     /// Changes nothing. `manager` is the running program.
     pub(super) fn plan(service: Service, manager: &Path) -> Result<Self, Failure> {
         let is_suitable = |path: &Path| location::is_suitable(path, service != Service::Sysvinit);
-        let text = service.installed().and_then(|file| fs::read_to_string(file).ok());
+        let text = service.installed().and_then(|file| disk::read_small_text(file).ok());
         let present = text.as_deref().and_then(location::program_in);
         // Repeating `join` does not move a service that works.
         let stays =

@@ -55,7 +55,7 @@ pub fn cannot(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure + use<> 
 
 /// Reads a text file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
-    match fs::read_to_string(path) {
+    match disk::read_small_text(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some).map_err(cannot("read", path)),
     }
@@ -162,11 +162,6 @@ fn unit_file(unit: &str) -> Option<PathBuf> {
     UNIT_DIRS.iter().map(|dir| Path::new(dir).join(unit)).find(|path| path.exists())
 }
 
-/// Whether a unit or script exists and belongs to another etcd installation.
-fn is_foreign(file: &Path) -> bool {
-    fs::read(file).is_ok_and(|text| !host::is_own_service_file(&String::from_utf8_lossy(&text)))
-}
-
 /// Fails if a path cannot be written into a unit or a shell script as it is.
 pub(super) fn plain(path: &Path) -> Result<&str, Failure> {
     let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
@@ -189,9 +184,9 @@ impl Service {
         plain(config)?;
         if Path::new("/run/systemd/system").is_dir() {
             let file = unit_file(NODES_UNIT).unwrap_or_else(|| SCRIPT.into());
-            return Ok(Self::Systemd { owns_nodes_unit: !is_foreign(&file) });
+            return Ok(Self::Systemd { owns_nodes_unit: !host::is_foreign_service_file(&file) });
         }
-        if is_foreign(Path::new(SCRIPT)) {
+        if host::is_foreign_service_file(Path::new(SCRIPT)) {
             let text = format!(
                 "{SCRIPT} belongs to another etcd installation. Remove it, or pass --no-start and \
                  run `etcd-manager agent --config {}` from your own service",

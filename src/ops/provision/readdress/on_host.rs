@@ -205,7 +205,7 @@ fn check(
 
 /// The text and content of `agent.toml` under the new name.
 fn renamed(file: &AgentFile, host: &str) -> Result<(String, AgentFile), Failure> {
-    let text = rewrite(&fs::read_to_string(file.source())?, &file.host, host).map_err(failed)?;
+    let text = rewrite(&disk::read_small_text(file.source())?, &file.host, host).map_err(failed)?;
     let (new, _) = agent_file::parse(file.source(), file.source(), &text)?;
     Ok((text, new))
 }

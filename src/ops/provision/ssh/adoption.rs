@@ -217,7 +217,7 @@ impl Adoption<'_> {
             found.node.flags.get("peer-trusted-ca-file").filter(|it| is_managed && !it.is_empty());
         let Some(file) = file else { return Ok(()) };
         let dir = self.file.with_file_name("pki").join(AUTHORITY);
-        let own = fingerprints(&fs::read_to_string(dir.join(BUNDLE_FILE)).unwrap_or_default());
+        let own = fingerprints(&disk::read_small_text(dir.join(BUNDLE_FILE)).unwrap_or_default());
         let trusted = fingerprints(&read_remote(session, Path::new(file)).await?);
         if dir.join(KEY_FILE).exists() && own.first().is_some_and(|ca| trusted.contains(ca)) {
             return Ok(());

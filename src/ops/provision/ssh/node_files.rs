@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -52,7 +51,7 @@ pub(super) fn read(spec: &ClusterSpec, argument: &str) -> Option<Result<Upload, 
     let kind = Kind::NodeFile(host.and_then(|host| index_of(spec, host)));
     let upload = |bytes| Upload { path, kind, content: Program::new(bytes), stored: None };
     let unusable = |error| Failure::new(USAGE, format!("cannot copy {argument}: {error}"));
-    Some(fs::read(local).map(upload).map_err(unusable))
+    Some(disk::read_small(local).map(upload).map_err(unusable))
 }
 
 /// The position of the host's first node in the spec.

@@ -92,7 +92,8 @@ pub(super) fn read(
             |cause: String| Failure::new(USAGE, format!("cannot copy {argument}: {cause}"));
         let (local, path, kind) =
             files::resolve(spec, argument).map_err(|error| unusable(error.to_string()))?;
-        let mut bytes = fs::read(local).map_err(|error| unusable(error.to_string()))?;
+        let bytes = if kind == Kind::Binary { fs::read(local) } else { disk::read_small(local) };
+        let mut bytes = bytes.map_err(|error| unusable(error.to_string()))?;
         if kind == Kind::Binary && tarball::is_tarball(&bytes) {
             (bytes, _) = tarball::unpack(&bytes).map_err(|error| unusable(error.to_string()))?;
         }
