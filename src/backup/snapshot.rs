@@ -15,6 +15,7 @@ use verdict::{Expected, V2Content};
 
 use crate::{
     delta::Position,
+    id::BackupId,
     manifest::Content,
     v2_keys::{V2Facts, keys_in},
 };
@@ -107,7 +108,15 @@ pub fn read_saved_file(
 pub fn unpacked<'a>(disk: &dyn Disk, path: &'a Path, to: &'a Path) -> io::Result<&'a Path> {
     let Some(packing) = bolt::Packing::of(disk, path)? else { return Ok(path) };
     let free = crate::free_space::free_space(disk, to.parent().unwrap_or(to))?;
-    packing.extract(disk, path, to, free).map(|()| to).map_err(io::Error::other)
+    let id = path
+        .file_name()
+        .and_then(|name| name.to_str()?.split_once(".db.zst")?.0.parse::<BackupId>().ok());
+    packing.extract(disk, path, to, free).map(|()| to).map_err(|error| match (&error, id) {
+        (bolt::ExtractError::Unsupported(_), Some(id)) => io::Error::other(format!(
+            "it is an encrypted backup of etcd-manager. In place of --from-snapshot, pass `--from DIR --id {id} --offline-key FILE`, where DIR is its directory"
+        )),
+        _ => io::Error::other(error),
+    })
 }
 
 /// For each position, whether a snapshot has the same writes at that revision, and so the same

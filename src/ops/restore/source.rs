@@ -47,8 +47,15 @@ impl Job<'_> {
     pub(super) fn saved<'a>(self, path: &Path) -> Result<RestoreSource<'a>, Failure> {
         let Self { arguments, spec, environment, .. } = self;
         let disk = &*environment.disk;
+        let has_backups = || {
+            backup::stores_in(&environment.disk, path, None)
+                .is_ok_and(|all| all.iter().any(Result::is_ok))
+        };
         let to_failure = |error: io::Error| {
             let advice = match error.kind() {
+                io::ErrorKind::InvalidData if has_backups() => {
+                    "\nIt has backups of etcd-manager. In place of --from-snapshot, pass `--from DIR`".to_owned()
+                }
                 io::ErrorKind::InvalidData => format!("\n{RESCUE_ADVICE}"),
                 io::ErrorKind::NotFound if !path.exists() => {
                     "\nThe path is read on this machine. To restore an archive, run the command on its host".to_owned()

@@ -45,6 +45,11 @@ async fn packed_snapshots_and_copied_databases_are_restored() -> Result<()> {
         ensure!(!managed.root().join("node").exists());
     }
     managed.ended(&["restore", "--dry-run", "--from-snapshot", "short", "--skip-hash-check"], 2)?;
+    let job = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/c9e29d8/backups/job");
+    for own in [job, &format!("{job}/etcd-2b2a51df/20270104T111921Z-e2-r22.db.zst.age")] {
+        let output = managed.ended(&["restore", "--dry-run", "--from-snapshot", own], 2)?;
+        ensure!(output.contains("--from DIR"), "{output}");
+    }
     let output = ours(&[path("plain-packed"), format!("--data-dir={}", path("node"))])?;
     ensure!(output.code == 0 && fs::read_dir(path("node"))?.count() == 1, "{output:?}");
     assert_eq!(inspect(path("node").as_ref())?["backend"]["revision"], 2);
