@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use base::certificates::EncryptedCa;
+use host::problem::{ProblemCode, Subject};
 use pki::store::{PkiError, Store, is_keyless};
 use spec::ClusterSpec;
 use tonic::transport::Channel;
@@ -23,6 +24,9 @@ use crate::{
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// The agents check a destination again after each change or backup, so a warning may be outdated
+/// for this long.
+const WARNING_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
@@ -221,23 +225,29 @@ async fn is_dropped(agent: &mut AgentClient<Channel>) -> bool {
 }
 
 /// Waits until the agents confirm that the backups have the current rebuild kit. Returns their summary,
-/// or `None` without `include-ca`.
+/// or `None` without `include-ca`. It does not wait for a cause that only the operator can remove.
 pub async fn await_kit(
     agent: &mut AgentClient<Channel>,
     limit: Duration,
 ) -> Result<Option<String>, Failure> {
-    let deadline = tokio::time::Instant::now() + limit;
-    while let Some(report) = connect::status(agent).await?.backup.and_then(|it| it.rebuild)
+    let start = tokio::time::Instant::now();
+    while let status = connect::status(agent).await?
+        && let Some(report) = status.backup.as_ref().and_then(|it| it.rebuild.as_ref())
         && report.configured
     {
         if report.ready {
-            return Ok(Some(report.summary));
+            return Ok(Some(report.summary.clone()));
         }
         if let Some(remedy) = report.remedy.as_ref().filter(|_| report.blocked) {
             return Ok(Some(format!("is {}. {remedy}", report.summary)));
         }
-        if tokio::time::Instant::now() >= deadline {
-            let text = format!("the cluster is {}. See `etcd-manager status`", report.summary);
+        let mut problems = status.problems().into_iter();
+        let has_warning = problems
+            .any(|it| it.code == ProblemCode::RebuildNotReady && it.subject == Subject::Cluster);
+        if start.elapsed() >= if has_warning { WARNING_MAX } else { limit } {
+            let remedy = report.remedy.as_deref().filter(|_| has_warning);
+            let remedy = remedy.unwrap_or("See `etcd-manager status`");
+            let text = format!("the cluster is {}. {remedy}", report.summary);
             return Err(Failure::failed(text));
         }
         tokio::time::sleep(POLL).await;

@@ -14,6 +14,7 @@ pub(crate) const WITHOUT_KIT: &str = "no rebuild kit";
 pub(crate) const SAME_KEYS: &str = "has the same keys as the cluster had";
 pub(crate) const CANNOT_VERIFY: &str = "could not verify backup";
 pub(crate) const NOT_VERIFIED: &str = "could not be verified";
+pub(crate) const MOUNT_STORAGE: &str = "Mount storage from another machine";
 pub(crate) const EXPORT_EXISTS: &str = "already exists";
 pub(crate) const USED_OTHER_FILES: &str = "used other files because of";
 pub(crate) const DAMAGED: &str = "is damaged";

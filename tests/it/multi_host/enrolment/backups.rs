@@ -9,7 +9,7 @@ use crate::{
     harness::{
         hosts::{OPERATOR, joined},
         mount::SmallDisk,
-        oracle,
+        oracle, phrases,
         s3::S3,
         wait,
     },
@@ -186,6 +186,8 @@ fn soak_a_running_cluster_opts_in_without_ssh() -> Result<()> {
         run(0, "cmp before cluster.toml")?;
     }
     site.expect(0, 15, "cp -p pki/host-files/etc/etcd-manager/* /etc/etcd-manager")?;
+    let on_host = run(1, "etcd-manager backup setup /var/backups/etcd")?;
+    ensure!(on_host.err.contains(phrases::backup::MOUNT_STORAGE), "{on_host:?}");
     run(0, &format!("{setup} && etcd-manager backup verify --from {NAS} --key-file offline.key"))?;
     run(0, &format!("cp cluster.toml before && {setup} && cmp before cluster.toml"))?;
     await_stored_ca(&site)
@@ -224,7 +226,7 @@ fn soak_secrets_work_as_people_store_them() -> Result<()> {
     run(&format!("{add} --prefix /ann/ --password && echo >>pki/people/ann@example.com/password"))?;
     let said = run(&format!("{add} --reset-password"))?;
     ensure!(said.err.contains("ann@example.com/password"), "{said:?}");
-    ensure!(said.err.contains(crate::harness::phrases::access::PASSWORD_REUSED), "{said:?}");
+    ensure!(said.err.contains(phrases::access::PASSWORD_REUSED), "{said:?}");
     run("etcd-manager user remove ann@example.com --yes")?;
     run("etcd-manager pki issue bob --for operator && etcd-manager user add bob --role root")?;
     run("etcd-manager pki revoke bob")?;
