@@ -3,34 +3,6 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// The paths that earlier releases cite, and their present pages. A page that has only changed its
-/// directory needs no entry, as long as no other page has its file name.
-const MOVED: &[(&str, &str)] = &[
-    ("backups.md", "backups/reference.md"),
-    ("guides/backup/backup.md", "handbook/backups.md"),
-    ("guides/backup/drill.md", "handbook/backups.md#run-a-drill"),
-    ("guides/backup/restore.md#restore-into-a-new-cluster", "backups/new-cluster.md"),
-    ("guides/change/certificates.md", "access/certificates.md"),
-    ("guides/change/daily.md", "commands/confirmations.md"),
-    ("guides/change/upgrades.md", "changes/upgrades.md"),
-    ("guides/integrations/applications.md", "applications/tested.md"),
-    ("guides/monitor/dashboard.md", "monitoring/dashboard.md"),
-    ("guides/repair/full-quota.md", "handbook/full-database.md"),
-    ("guides/repair/recover.md", "operations/recovery.md"),
-    ("handbook/colleagues.md#take-over-the-ca", "handbook/colleagues.md#work-with-the-offline-key"),
-    (
-        "handbook/colleagues.md#rotate-the-ca-and-the-backup-keys",
-        "handbook/colleagues.md#replace-every-secret",
-    ),
-    ("operations/backup.md", "handbook/backups.md"),
-    ("operations/certificates.md", "access/certificates.md"),
-    ("operations/daily.md", "commands/confirmations.md"),
-    ("operations/dashboard.md", "monitoring/dashboard.md"),
-    ("operations/full-quota.md", "handbook/full-database.md"),
-    ("operations/upgrades.md", "changes/upgrades.md"),
-    ("reference/backups.md", "backups/reference.md"),
-];
-
 /// The text of each page, by its path under `docs`. The changelog is `CHANGELOG.md`.
 #[derive(Clone, Default)]
 pub struct Manual(Arc<BTreeMap<&'static str, &'static [u8]>>);
@@ -54,14 +26,13 @@ impl Manual {
     }
 
     /// Finds the text for a path in a message, a runbook's URL, or an unambiguous link in another page.
-    /// The path may be one that an earlier release cites.
     /// An anchor selects a section. An unknown one, perhaps from an older agent, selects the whole page.
     pub fn find(&self, reference: &str) -> Option<&'static str> {
         let reference = reference.trim_end_matches(['.', ',', ')']);
-        let (path, anchor) = match reference.rsplit_once("docs/") {
-            Some((_, cited)) => follow_move(cited),
-            None => split_anchor(reference.trim_start_matches("../")),
-        };
+        let (path, anchor) = split_anchor(match reference.rsplit_once("docs/") {
+            Some((_, cited)) => cited,
+            None => reference.trim_start_matches("../"),
+        });
         self.text(path, anchor).or_else(|| {
             let file_name = path.rsplit_once('/').map_or(path, |(_, name)| name);
             let candidates = [path, file_name].map(|ending| self.paths_ending_in(ending));
@@ -108,17 +79,6 @@ impl Manual {
 
 fn split_anchor(reference: &str) -> (&str, &str) {
     reference.split_once('#').unwrap_or((reference, ""))
-}
-
-/// The path and anchor that replace a cited path, which may have an anchor.
-fn follow_move(cited: &str) -> (&str, &str) {
-    let (path, anchor) = split_anchor(cited);
-    let entry = MOVED.iter().find(|entry| entry.0 == cited || entry.0 == path);
-    match entry.map(|entry| split_anchor(entry.1)) {
-        Some((page, "")) => (page, anchor),
-        Some(page_and_anchor) => page_and_anchor,
-        None => (path, anchor),
-    }
 }
 
 /// The section that has this anchor, including its subsections.
@@ -170,7 +130,6 @@ mod tests {
         let manual = Manual::new(paths.map(|path| (path, path.as_bytes())));
         assert_eq!(manual.find("docs/old/ssh.md"), Some("hosts/ssh.md"));
         assert_eq!(manual.find("docs/old/top.md"), None);
-        // A link in another page is not a path of an earlier release.
         assert_eq!(manual.find("backups.md"), Some("handbook/backups.md"));
     }
 
@@ -188,19 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn every_page_that_a_release_cites_is_found() {
+    fn every_page_that_the_previous_release_cites_is_found() {
         let summary: &'static str =
             std::fs::read_to_string("../../docs/SUMMARY.md").unwrap().leak();
         let links = summary.lines().filter_map(|it| it.rsplit_once("](")?.1.strip_suffix(')'));
         let paths = Vec::from_iter(links.filter(|it| !it.is_empty()).chain(["SUMMARY.md"]));
         let manual = Manual::of_pages(&paths);
         for line in include_str!("manual/cited.txt").lines().filter(|it| !it.starts_with('#')) {
-            let (cited, present) = line.split_once(' ').unwrap_or((line, line));
-            let (path, anchor) = split_anchor(present);
-            let page = manual.text(path, "").expect(line);
-            let wanted = if anchor.is_empty() { page } else { section(page, anchor).expect(line) };
-            let is_found = manual.find(&format!("docs/{cited}")) == Some(wanted);
-            assert!(is_found, "{line}: add the cited path to MOVED");
+            let page = manual.find(&format!("docs/{}", split_anchor(line).0)).expect(line);
+            let anchor = split_anchor(line).1;
+            assert!(anchor.is_empty() || section(page, anchor).is_some(), "{line}");
         }
     }
 
