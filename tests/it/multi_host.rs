@@ -58,7 +58,6 @@ mod spec_copies;
 mod state_lost;
 mod stock_adopt;
 mod stock_binary;
-mod stock_flags;
 mod stock_recovery;
 mod stopped_agents;
 mod succession;

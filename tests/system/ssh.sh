@@ -374,7 +374,7 @@ downgrade() {
     local before
     roll_back
     cp "$home/cluster.toml" "$work/plain.toml"
-    printf '[apply]\nprotect = true\n' >>"$home/cluster.toml"
+    sed -i 's/^\[auth\]$/&\nallow-v2 = false/' "$home/cluster.toml"
     eventually "the upgraded agent has reported its build" on 9 etcd-manager plan
     expect 0 apply
     cp "$work/plain.toml" "$home/cluster.toml"

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use super::{choices, note, panics, skip, soak};
+use super::{choices, panics, skip, soak};
 
-/// A release that today's programs must work with.
+/// A build whose stored data must open. Only the programs of [`Release::Latest`] must work beside today's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Release {
     /// Commit 23db566: control entries up to version 3, and nodes without users or leases.
@@ -69,27 +69,9 @@ impl Release {
         Ok(path)
     }
 
-    /// This release in the suite. In a soak, every release from `oldest` on.
-    pub(crate) fn or_since_in_soak(self, oldest: Self) -> impl Iterator<Item = Self> {
-        let is_desired = move |it: &Self| *it == self || (soak::is_soak() && *it >= oldest);
-        Self::ALL.into_iter().filter(is_desired)
-    }
-
     /// The latest release in the suite. In a soak, every release from 1.0.0 on.
     pub(crate) fn stable() -> impl Iterator<Item = Self> {
-        Self::Latest.or_since_in_soak(Self::Fourth)
-    }
-
-    /// Runs a scenario against this release in the suite, and against every release in a soak.
-    ///
-    /// # Errors
-    /// The first failure, with the release's commit.
-    pub(crate) fn or_all_in_soak(self, scenario: impl Fn(Self) -> Result<()>) -> Result<()> {
-        for release in self.or_since_in_soak(Self::Oldest) {
-            release.program("etcd-manager")?;
-            note(&format!("against release {}", release.commit()));
-            scenario(release).with_context(|| format!("against release {}", release.commit()))?;
-        }
-        Ok(())
+        let oldest = if soak::is_soak() { Self::Fourth } else { Self::Latest };
+        Self::ALL.into_iter().filter(move |it| *it >= oldest)
     }
 }

@@ -17,11 +17,10 @@ use serde_json::Value;
 use self::page::Page;
 use crate::harness::{
     ctl,
-    hosts::{Build, Hosts, OPERATOR, joined},
+    hosts::{Hosts, OPERATOR, joined},
     http,
     manager::{Managed, kill_all, pids},
     oracle::{self, Version},
-    release::Release,
     safety, wait,
 };
 
@@ -294,23 +293,4 @@ fn soak_the_page_shows_a_drain() -> Result<()> {
     page.shows(1, "#member-notes li:has-text('kernel')")?;
     page.shows(1, ".next-command:has-text('undrain 10.0.34.17')")?;
     page.check("drained")
-}
-
-#[test]
-fn soak_older_agents_only_lack_charts() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Second, 3, 0, BACKUP)?;
-    hosts.apply()?;
-    let mut page = open_on_workstation(&hosts)?;
-    page.shows(3, ".member.healthy")?;
-    page.shows(1, "#load.stale .notice")?;
-    page.check("older-agents")?;
-    drop(page);
-
-    hosts.exchange(15, Build::This)?;
-    // The spec would lead to any agent.
-    let (spec, options) = (hosts.spec(), hosts.with_certificate(&["--agent", &hosts.host(15)]));
-    let mut page = joined(hosts.network.on(OPERATOR, move || Page::open(&spec, &options)))?;
-    page.shows(1, &format!("figure:nth-child(1) {NUMBER}"))?;
-    page.shows(1, "#load:not(.stale) .notice:has-text('10.0.34.16'):has-text('10.0.34.17')")?;
-    page.check("mixed-agents")
 }

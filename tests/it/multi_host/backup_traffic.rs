@@ -7,13 +7,12 @@ use anyhow::{Context, Result, ensure};
 
 use super::{SOON, agent};
 use crate::harness::{
-    hosts::{BUCKET, Build, Hosts, OPERATOR, Profile},
+    hosts::{BUCKET, Hosts, OPERATOR, Profile},
     note,
     oracle::Kind,
     phrases::backup::{
         NO_LATER_WRITES, RESUMING_COPY, STOPPED_COPYING, UPLOAD_WAITS, VERIFYING_DELTAS,
     },
-    release::Release,
     switch::Switch,
     wait,
 };
@@ -143,22 +142,6 @@ fn each_step_runs_once(server: Kind) -> Result<()> {
     for id in backups {
         ensure!(logs.matches(&format!("verifying backup {id}")).count() == 1, "{logs}");
     }
-    Ok(())
-}
-
-#[test]
-fn soak_an_older_agent_is_read_once_and_blocks_the_rate_limit() -> Result<()> {
-    let mut hosts =
-        Hosts::with_auth(Profile { build: Build::Released(Release::Fifth), ..Profile::with("") })?;
-    hosts.install_on_workstation(Build::This)?;
-    [15, 16].into_iter().try_for_each(|number| hosts.exchange(number, Build::This))?;
-    let switch = hosts.network.switch()?;
-    hosts.leader()?;
-    let copies = diff_and_undo(&hosts, &switch, 0)?;
-    ensure!(copies == [2, 2], "{copies:?}");
-    hosts.set(RATE_LIMIT)?;
-    let refusal = format!("{:#}", hosts.apply().err().context("the key was accepted")?);
-    ensure!(refusal.contains("upgrade"), "{refusal}");
     Ok(())
 }
 

@@ -1,7 +1,7 @@
-//! A rolling upgrade of the agents from a release, under a running cluster. Every command works in
+//! A rolling upgrade of the agents from the previous release, under a running cluster. Every command works in
 //! the mixed group, whichever build leads.
 //!
-//! Not the production profile: the oldest releases have no `init`.
+//! Not the production profile: the tests replace the whole spec.
 
 use std::time::Duration;
 
@@ -18,15 +18,14 @@ use crate::harness::{
 
 /// Maximum restarts of the leader agent before the wanted one leads.
 const ELECTIONS_MAX: u32 = 12;
-const OLDEST: Build = Build::Released(Release::Oldest);
+const RELEASED: Build = Build::Released(Release::Latest);
 
-/// Checks that no node was restarted since `before`. The exception is host `earlier`: an agent of
-/// the oldest release may repeat its last task after a restart, and so restart its node.
-fn ran_on(hosts: &Hosts, status: &Value, before: &[Value], earlier: Option<u8>) -> Result<()> {
+/// Checks that no node was restarted since `before`.
+fn ran_on(hosts: &Hosts, status: &Value, before: &[Value]) -> Result<()> {
     let now = pids(status);
     ensure!(now.iter().all(Value::is_number) && now.len() == before.len(), "{status:#}");
     for ((host, now), before) in hosts.numbers.iter().zip(&now).zip(before) {
-        ensure!(now == before || earlier == Some(*host), "{host}: {before} before: {status:#}");
+        ensure!(now == before, "{host}: {before} before: {status:#}");
     }
     Ok(())
 }
@@ -43,7 +42,7 @@ fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
     hosts.exchange(number, build)?;
     wait::until_blocking(SOON, "all nodes are known again", || {
         let status = hosts.status_of(number)?;
-        ran_on(hosts, &status, &before, (build == OLDEST).then_some(number))?;
+        ran_on(hosts, &status, &before)?;
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
         ensure!(hosts.iter().all(|host| host["answers"] == true), "{status:#}");
         Ok::<_, anyhow::Error>(())
@@ -78,24 +77,15 @@ fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
 }
 
 /// Checks every command through an agent of either build, with a CLI of either build.
-fn everything_works(
-    hosts: &Hosts,
-    released: Build,
-    (earlier, this): (u8, u8),
-    count: u32,
-) -> Result<()> {
-    for (build, number) in [(released, this), (Build::This, earlier)] {
+fn everything_works(hosts: &Hosts, (earlier, this): (u8, u8), count: u32) -> Result<()> {
+    for (build, number) in [(RELEASED, this), (Build::This, earlier)] {
         let via = agent(number);
         let out = ok(hosts, build, &["status", "--output", "json", "--agent", &via])?;
         let status: Value = serde_json::from_str(&out)?;
         let members = status["members"].as_array().context("members")?;
         ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");
         let out = ok(hosts, build, &["events", "--agent", &via])?;
-        // Each build writes its own text for the events that it applies.
-        ensure!(
-            out.contains("leads from term") || out.contains(phrases::agent::LEADER_ELECTED),
-            "{out}"
-        );
+        ensure!(out.contains(phrases::agent::LEADER_ELECTED), "{out}");
         let output = hosts.run_at_socket(number, build, &["status"])?;
         ensure!(
             output.code == 0 && output.out.contains(&phrases::agent::of_agents(3)),
@@ -113,7 +103,7 @@ fn everything_works(
         }
         ok(hosts, build, &["resume", "--agent", &via])?;
     }
-    for (build, number, count) in [(Build::This, earlier, count), (released, this, count + 1)] {
+    for (build, number, count) in [(Build::This, earlier, count), (RELEASED, this, count + 1)] {
         hosts.write_spec(&flags(count))?;
         let arguments = ["apply", "cluster.toml", "--timeout", "90s", "--agent", &agent(number)];
         // The spec may drop the backups of an earlier check.
@@ -138,21 +128,7 @@ fn reported(hosts: &Hosts, number: u8) -> Result<Option<String>> {
 
 #[test]
 fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()> {
-    Release::Latest.or_all_in_soak(upgrade_one_after_another)
-}
-
-fn upgrade_one_after_another(release: Release) -> Result<()> {
-    let released = Build::Released(release);
-    let check_features = match release {
-        Release::Oldest => refuses_what_is_new,
-        Release::Second
-        | Release::Third
-        | Release::Fourth
-        | Release::Fifth
-        | Release::Sixth
-        | Release::Latest => backups_and_defragmentation_work,
-    };
-    let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
+    let mut hosts = Hosts::of_release(Release::Latest, 3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     // The leader agent runs the release.
@@ -160,36 +136,32 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     let first = *hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
     exchange(&mut hosts, first, Build::This)?;
     let_lead(&mut hosts, leader)?;
-    everything_works(&hosts, released, (leader, first), 6000)?;
+    everything_works(&hosts, (leader, first), 6000)?;
     let has_default_backups = hosts.status_of(first)?["backup"].is_object();
-    ensure!(release == Release::Oldest || !has_default_backups, "they wait for the last agent");
-    if release == Release::Oldest {
-        let builds = reported(&hosts, first)?.context("the group is mixed")?;
-        ensure!(builds.contains(&format!("on {}", netns::address(first))), "{builds}");
-        data_stays(&mut hosts, first)?;
-    }
-    check_features(&hosts, (leader, first))?;
+    ensure!(!has_default_backups, "they wait for the last agent");
+    backups_and_defragmentation_work(&hosts, (leader, first))?;
     // Now the leader runs the current build, and a host that runs the release is added.
     let_lead(&mut hosts, first)?;
-    everything_works(&hosts, released, (leader, first), 6100)?;
-    check_features(&hosts, (leader, first))?;
+    everything_works(&hosts, (leader, first), 6100)?;
+    backups_and_defragmentation_work(&hosts, (leader, first))?;
     hosts.numbers.push(18);
     hosts.write_spec(&flags(6101))?;
-    ok(&hosts, released, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
+    ok(&hosts, RELEASED, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
     hosts.await_converged(first)?;
     // A downgrade works as long as the log holds nothing that the release does not understand.
-    exchange(&mut hosts, first, released)?;
-    finish_upgrade(&mut hosts, release, first)?;
+    exchange(&mut hosts, first, RELEASED)?;
+    finish_upgrade(&mut hosts, first)?;
+    hosts.write_spec(&flags(7000))?;
+    // The agents may not have elected a leader yet.
+    wait::until_blocking(SOON, "the last apply", || hosts.apply())?;
+    ensure!(hosts.status_of(first)?["backup"].is_object(), "the default backups have started");
     hosts.await_converged(18)?;
-    if release == Release::Oldest {
-        downgrade_is_refused(&mut hosts, first)?;
-    }
     load.check_on(hosts.urls())?;
     Ok(())
 }
 
-/// Upgrades every agent, then restarts the nodes.
-fn finish_upgrade(hosts: &mut Hosts, release: Release, first: u8) -> Result<()> {
+/// Upgrades every agent.
+fn finish_upgrade(hosts: &mut Hosts, first: u8) -> Result<()> {
     for number in hosts.numbers.clone() {
         exchange(hosts, number, Build::This)?;
     }
@@ -197,90 +169,62 @@ fn finish_upgrade(hosts: &mut Hosts, release: Release, first: u8) -> Result<()> 
         let reported = reported(hosts, first)?;
         ensure!(reported.is_none(), "{reported:?}");
         Ok::<_, anyhow::Error>(())
-    })?;
-    // The oldest nodes serve no snapshot, so the backup before their upgrade would fail.
-    let has_backups = release != Release::Oldest;
-    hosts.write_spec(
-        &(flags(7000) + if has_backups { "" } else { "[backup]\nenabled = false\n" }),
-    )?;
-    // The agents may not have elected a leader yet.
-    wait::until_blocking(SOON, "the last apply", || hosts.apply())?;
-    assert_eq!(hosts.status_of(first)?["backup"].is_object(), has_backups);
-    Ok(())
+    })
 }
 
 /// R13: an agent is not sent an entry that it cannot read, and exits if it finds one.
 #[test]
 fn a_new_feature_waits_for_the_last_agent_and_then_prevents_a_downgrade() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Oldest, 3, 0, &flags(5000))?;
+    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &flags(5000))?;
     hosts.apply()?;
     let leader = hosts.leader()?;
     let first = *hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
     exchange(&mut hosts, first, Build::This)?;
-    data_stays(&mut hosts, first)?;
     for number in [leader, first] {
         let_lead(&mut hosts, number)?;
         refuses_what_is_new(&hosts, (leader, first))?;
     }
-    finish_upgrade(&mut hosts, Release::Oldest, first)?;
+    finish_upgrade(&mut hosts, first)?;
     downgrade_is_refused(&mut hosts, first)
 }
 
-/// Once the spec has a key that the oldest release does not know, its agent exits and leaves its node running.
+/// Once the spec has a key that the release does not know, its agent exits and leaves its node running.
 fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
-    hosts.write_spec(&(new_keys(7000) + "[backup]\nenabled = false\n"))?;
-    hosts.apply()?;
+    hosts.write_spec(&new_keys(7000))?;
+    // The agents may not have elected a leader yet.
+    let apply = || hosts.succeed(&["apply", "--yes", "--timeout", "90s"]);
+    wait::until_blocking(SOON, "the new key is applied", apply)?;
     let before = pids(&hosts.await_converged(first)?);
-    let (code, output) = hosts.exchange_in_vain(first, OLDEST)?;
-    ensure!(
-        code == 8 && output.contains("which only a newer build understands"),
-        "{code} {output}"
-    );
+    let (code, output) = hosts.exchange_in_vain(first, RELEASED)?;
+    ensure!(code == 8 && output.contains(phrases::agent::LOG_TOO_NEW), "{code} {output}");
     let other = if first == 15 { 16 } else { 15 };
     ensure!(hosts.is_dead(first), "the process exited");
     hosts.install(first, Build::This)?;
     hosts.start_agent(first)?;
     hosts.await_converged(other)?;
     wait::until_blocking(SOON, "all nodes are reported as still running", || {
-        ran_on(hosts, &hosts.await_converged(first)?, &before, Some(first))
+        ran_on(hosts, &hosts.await_converged(first)?, &before)
     })
 }
 
-/// A spec with keys that were added in version 4 of the control entries.
+/// A spec with a key that was added in version 21 of the control entries.
 fn new_keys(count: u32) -> String {
-    let auth = "[auth]\nuser = \"root\"\npassword-file = \"/nowhere/password\"\n";
-    format!("{}{auth}", flags(count))
+    flags(count) + "[backup]\nenabled = false\n"
 }
 
-/// Features that the oldest release lacks are rejected without changes, whichever agent leads.
+/// Features that the release lacks are rejected without changes, whichever agent leads.
 fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     let before = hosts.status_of(this)?;
     let kept = std::fs::read_to_string(hosts.spec())?;
     hosts.write_spec(&new_keys(9000))?;
     for number in [earlier, this] {
-        let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent(number)])?;
+        let output = hosts.run(&["apply", "cluster.toml", "--yes", "--agent", &agent(number)])?;
+        let is_named = output.err.contains(&netns::address(earlier));
+        ensure!(output.code == 5 && is_named, "{number}: {output:?}");
         // The release's agent rejects the spec while parsing it.
-        let code = if number == earlier { 3 } else { 5 };
-        ensure!(output.code == code, "{number}: {output:?}");
-        let host = netns::address(earlier);
-        let is_named =
-            output.err.contains(&host) && output.err.contains(phrases::agent::UPGRADE_FIRST);
-        ensure!(code == 3 || is_named, "{output:?}");
+        let is_advised = output.err.contains(phrases::agent::UPGRADE_FIRST);
+        ensure!(number == earlier || is_advised, "{output:?}");
     }
-    let words = ["destroy", "cluster.toml", "--confirm", "many", "--agent", &agent(this)];
-    let output = hosts.run(&words)?;
-    let is_named = output.err.contains(&netns::address(earlier));
-    ensure!(
-        output.code == 5 && is_named && output.err.contains(phrases::agent::UPGRADE_FIRST),
-        "{output:?}"
-    );
-    let output = hosts.run(&["defrag", "--agent", &agent(this)])?;
-    // The release's nodes do not support the call either.
-    let (code, why) = match hosts.leader()? == earlier {
-        true => (5, phrases::agent::UPGRADE_FIRST),
-        false => (1, "Defragment is not served by this version"),
-    };
-    ensure!(output.code == code && output.err.contains(why), "{output:?}");
     let after = hosts.status_of(this)?;
     assert_eq!(after["spec_revision"], before["spec_revision"]);
     assert_eq!(pids(&after), pids(&before));
@@ -289,23 +233,7 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     Ok(())
 }
 
-/// The oldest release cannot move data, so a move is rejected before any change.
-fn data_stays(hosts: &mut Hosts, via: u8) -> Result<()> {
-    hosts.data_dir = "moved";
-    hosts.write_spec(&flags(5000))?;
-    let before = pids(&hosts.status_of(via)?);
-    for command in ["plan", "apply"] {
-        let output = hosts.run(&[command, "cluster.toml", "--agent", &agent(via)])?;
-        let is_named =
-            output.err.contains(phrases::agent::UPGRADE_FIRST) && output.err.contains("10.0.34.");
-        ensure!(output.code == 5 && is_named, "{command}: {output:?}");
-    }
-    assert_eq!(pids(&hosts.status_of(via)?), before, "nothing was touched");
-    hosts.data_dir = "data";
-    Ok(())
-}
-
-/// Every release but the oldest knows these commands, so they work through an agent of either build.
+/// These commands work through an agent of either build.
 fn backups_and_defragmentation_work(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     hosts.write_spec(&format!("{}[backup]\nto = \"data/backups\"\n", flags(6050)))?;
     // The second check returns to this spec, after the release has applied another one.

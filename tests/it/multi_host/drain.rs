@@ -1,7 +1,7 @@
 //! `drain` and `undrain` on clusters from `init`. tests/system/patching.sh repeats the main case with
 //! systemd and real reboots.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use nix::{
@@ -20,7 +20,6 @@ use crate::harness::{
     hosts::{Build, Hosts, Profile, joined},
     note,
     oracle::Kind,
-    release::Release,
     safety::{ensure_safety, ensure_safety_eq},
     wait,
 };
@@ -275,44 +274,6 @@ fn soak_one_or_two_voters_must_confirm_the_interruption() -> Result<()> {
         ensure_safety_eq!(member_ids(&after), member_ids(&before));
         check_kept(&hosts, 15, KEYS)?;
     }
-    Ok(())
-}
-
-#[test]
-fn soak_a_drain_is_refused_until_the_last_agent_is_upgraded() -> Result<()> {
-    let build = Build::Released(Release::Third);
-    let mut hosts = Hosts::before_apply(Profile { build, ..Profile::with("") })?;
-    hosts.apply()?;
-    hosts.exchange(15, Build::This)?;
-    hosts.exchange(16, Build::This)?;
-    hosts.leader()?;
-    let refused = expect(&hosts, 15, "drain --timeout 30s", 5)?;
-    ensure!(refused.err.contains(&hosts.host(17)), "the error must name the older agent");
-    hosts.exchange(17, Build::This)?;
-    let is_allowed = || expect(&hosts, 15, "drain --dry-run", 0);
-    wait::until_blocking(Duration::from_secs(30), "a drain is allowed", is_allowed)?;
-    expect(&hosts, 15, "drain --timeout 30s", 0)?;
-    expect(&hosts, 15, "undrain --timeout 60s", 0).map(drop)
-}
-
-#[test]
-fn soak_upgraded_agents_accept_the_store_format_and_restart_without_an_alert() -> Result<()> {
-    let build = Build::Released(Release::Third);
-    let mut hosts = Hosts::before_apply(Profile { build, ..Profile::with("") })?;
-    hosts.apply()?;
-    hosts.exchange(15, Build::This)?;
-    hosts.exchange(16, Build::This)?;
-    hosts.leader()?;
-    hosts.set("[defaults.environment]\nEM_STORE_FORMAT = \"1\"")?;
-    let refused = hosts.run(&["apply", "--yes", "--timeout", "30s"])?;
-    show("apply", &refused);
-    ensure!(refused.code == 5 && refused.err.contains(&hosts.host(17)), "{refused:?}");
-    hosts.exchange(17, Build::This)?;
-    let checked = hosts.run_at(17, &["status", "--check"])?;
-    ensure!(checked.code < 2, "{checked:?}");
-    wait::until_blocking(SOON, "the variable is applied", || hosts.succeed(&["apply", "--yes"]))?;
-    let status = hosts.await_converged(15)?;
-    assert_eq!(hosts.variable(&status, "n3", "EM_STORE_FORMAT")?, "1");
     Ok(())
 }
 

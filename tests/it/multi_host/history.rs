@@ -6,11 +6,10 @@ use serde_json::Value;
 
 use crate::{
     harness::{
-        hosts::{Build, Hosts, OPERATOR, Profile},
+        hosts::{Hosts, OPERATOR, Profile},
         note,
         oracle::Kind,
         phrases,
-        release::Release,
         safety::ensure_safety_eq,
         values::KEYS_PER_MB,
     },
@@ -95,20 +94,4 @@ fn soak_mistakes_are_undone_from_the_history_of_etcd_node() -> Result<()> {
 #[test]
 fn soak_mistakes_are_undone_from_the_history_of_stock_etcd() -> Result<()> {
     undoes_without_a_backup(Kind::Real36)
-}
-
-#[test]
-fn soak_an_agent_that_cannot_replay_is_named_and_still_relays_a_restore() -> Result<()> {
-    let build = Build::Released(Release::Fifth);
-    let mut hosts = Hosts::before_apply(Profile { hosts: 1, build, ..Profile::of(Kind::Ours) })?;
-    hosts.disable_backups()?;
-    hosts.form()?;
-    hosts.install_on_workstation(Build::This)?;
-    hosts.etcdctl(&["put", "k", "v"])?;
-    hosts.etcdctl(&["del", "k"])?;
-    let refused = hosts.run(&["history", "k"])?;
-    ensure!(refused.code == 5 && refused.err.contains(&hosts.host(15)), "{refused:?}");
-    run(&hosts, "restore --prefix k --revision 2 --yes")?;
-    ensure_safety_eq!(hosts.etcdctl(&["get", "k"])?, "k\nv\n");
-    Ok(())
 }

@@ -11,9 +11,8 @@ use serde_json::Value;
 
 use super::SOON;
 use crate::harness::{
-    hosts::{Build, Hosts, Profile},
+    hosts::{Hosts, Profile},
     oracle::Kind,
-    release::Release,
     wait,
 };
 
@@ -158,21 +157,6 @@ fn soak_a_hung_member_is_restarted_except_during_a_pause() -> Result<()> {
         await_restart(&hosts, pid)?;
         ensure!(hosts.succeed(&["events"])?.contains("restart-hung-after"));
     }
-    Ok(())
-}
-
-#[test]
-fn soak_restart_hung_after_is_refused_while_an_agent_is_older() -> Result<()> {
-    let build = Build::Released(Release::Third);
-    let mut hosts = Hosts::before_apply(Profile { build, ..Profile::with("") })?;
-    hosts.apply()?;
-    hosts.exchange(15, Build::This)?;
-    hosts.exchange(16, Build::This)?;
-    hosts.install_on_workstation(Build::This)?;
-    hosts.leader()?;
-    hosts.set(RESTART_HUNG)?;
-    let output = hosts.run(&["apply"])?;
-    ensure!(output.code == 5 && output.err.contains(&hosts.host(17)), "{output:?}");
     Ok(())
 }
 

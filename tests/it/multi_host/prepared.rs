@@ -15,15 +15,14 @@ use nix::{
 use super::SOON;
 use crate::harness::{
     ctl::Said,
-    hosts::{Build, Hosts, OPERATOR, Profile, joined},
+    hosts::{Hosts, OPERATOR, Profile, joined},
     manager::processes_of,
     oracle::Kind,
     phrases::recovery::SWITCHED,
     phrases::restore::{
         ABORTED_CODE, BEING_PREPARED, BUILT_AGAIN, COMMAND_LOST, NEW_CONNECTION, NODE_FENCED,
-        PREPARING, SNAPSHOT_HOST_LOST,
+        SNAPSHOT_HOST_LOST,
     },
-    release::Release,
     safety::ensure_safety,
     switch::{Link, Switch},
     values, wait,
@@ -232,33 +231,6 @@ fn soak_a_file_is_restored_over_slow_links_that_fail() -> Result<()> {
     );
     check_keys(&hosts, true)?;
     await_no_files(&hosts)
-}
-
-#[test]
-fn soak_an_older_agent_keeps_the_earlier_order_and_can_return_after_a_preparation() -> Result<()> {
-    let old = Build::Released(Release::Fifth);
-    let mut hosts = Hosts::with_auth(Profile { build: old, ..Profile::of(Kind::Ours) })?;
-    hosts.install_on_workstation(Build::This)?;
-    let revision = fill(&hosts)?;
-    // The command uses host 15, which is first old, and then sends its image to an old host.
-    for upgraded in [16, 15, 17] {
-        hosts.exchange(upgraded, Build::This)?;
-        wait::until_blocking(SOON, "the node is upgraded", || hosts.apply())?;
-        let output = hosts.succeed(&[
-            "restore",
-            "--yes",
-            "--again",
-            "--revision",
-            &revision,
-            "--allow-weaker-auth",
-        ])?;
-        ensure!(output.contains(PREPARING) == (upgraded == 17), "{output}");
-        check_keys(&hosts, true)?;
-        hosts.etcdctl(&["put", "/app/bad", "write"])?;
-    }
-    hosts.exchange(16, old)?;
-    wait::until_blocking(SOON, "the node is downgraded", || hosts.apply())?;
-    hosts.await_converged(16).map(drop)
 }
 
 #[test]

@@ -16,15 +16,14 @@ use serde_json::{Value, json};
 
 use super::{
     SOON, agent,
-    disaster::{ask, await_recovery, check_kept, put, read, strike, wipe},
+    disaster::{ask, await_recovery, check_kept, put, read, wipe},
     etcdctl,
     matrix::{await_whole, declared},
 };
 use crate::harness::{
     child::freeze,
-    hosts::{Build, Hosts, Profile, joined},
+    hosts::{Hosts, Profile, joined},
     note, phrases,
-    release::Release,
     s3::S3,
     safety::ensure_safety,
     wait,
@@ -373,34 +372,5 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
     ensure_safety!(users == "app\nroot\n", "a deleted user is back: {users}");
     let value = etcdctl(&hosts, "get k20 --print-value-only")?;
     ensure_safety!(value == "v20\n", "a recorded write is lost: {value:?}");
-    Ok(())
-}
-
-#[test]
-fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -> Result<()> {
-    let spec = format!("[supervise]\nbackoff-min = \"100ms\"\n{BACKUP}to = \"data/backups\"\n");
-    let mut hosts = Hosts::of_release(Release::Second, 3, 0, &spec)?;
-    hosts.apply()?;
-    for number in [15, 16] {
-        hosts.exchange(number, Build::This)?;
-    }
-    put(&hosts, 15, 0..10)?;
-    strike(&hosts, &[16, 17], wipe)?;
-    let from = agent(15);
-    let evidence = wait::until_blocking(SOON, "a recovery is possible", || {
-        let evidence = hosts.run(&["recover", "--dry-run", "--agent", &from])?;
-        ensure!(
-            evidence.code == 0 && evidence.out.contains(&phrases::recovery::from_log_of("n15")),
-            "{evidence:?}"
-        );
-        Ok(evidence.out)
-    })?;
-    ensure!(evidence.contains(&phrases::recovery::older_agent_on("10.0.34.17")), "{evidence}");
-    let output = hosts.run(&["recover", "--yes", "--accept-loss", "10000", "--agent", &from])?;
-    ensure!(output.code == 0, "{output:?}");
-    let report = hosts.run(&["report", "--agent", &from])?.out;
-    ensure!(report.contains(phrases::recovery::DELTAS_UNUSED), "{report}");
-    let revisions = [read(&hosts, 15)?, read(&hosts, 17)?];
-    ensure_safety!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
     Ok(())
 }

@@ -392,8 +392,9 @@ fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> 
 /// The members were started by agents that kept no record for them, and the quorum is lost before
 /// the upgrade.
 #[test]
-fn soak_recovery_of_stock_etcd_waits_for_the_last_old_agent() -> Result<()> {
+fn soak_stock_members_without_a_record_are_recovered_after_an_upgrade() -> Result<()> {
     let mut hosts = Hosts::of_release(Release::Second, 3, 0, ASK)?;
+    hosts.install_on_workstation(Build::Released(Release::Second))?;
     hosts.use_binary(oracle::tool(Version::V35, "etcd")?);
     hosts.write_spec(ASK)?;
     for number in [15, 16, 17] {
@@ -401,18 +402,14 @@ fn soak_recovery_of_stock_etcd_waits_for_the_last_old_agent() -> Result<()> {
     }
     let (mut hosts, before, revision) = filled(hosts)?;
     lose_disks(&hosts, &[16, 17])?;
-    for number in [15, 16] {
-        hosts.exchange(number, Build::This)?;
+    for number in [15, 16, 17] {
+        hosts.end_agent(number)?;
+        hosts.install(number, Build::This)?;
     }
+    [15, 16, 17].into_iter().try_for_each(|number| hosts.start_agent(number))?;
+    hosts.install_on_workstation(Build::This)?;
     let from = agent(15);
     let recover = [&ANY_LOSS[..], &["--agent", &from]].concat();
-    wait::until_blocking(SOON, "only the old agent is named", || {
-        let said = hosts.run(&recover)?;
-        let names = |number| said.err.contains(&format!("{} (", hosts.host(number)));
-        ensure!(said.code == 5 && names(17) && !names(16), "{said:?}");
-        Ok::<_, anyhow::Error>(())
-    })?;
-    hosts.exchange(17, Build::This)?;
     await_plan(&hosts)?;
     let said = hosts.run(&recover)?;
     ensure!(said.code == 0, "{said:?}");

@@ -69,12 +69,8 @@ fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
 
 #[test]
 fn every_kind_of_change_survives_an_upgrade_of_the_leader_agent() -> Result<()> {
-    Release::Latest.or_all_in_soak(exchange_during_changes)
-}
-
-fn exchange_during_changes(release: Release) -> Result<()> {
-    let released = Build::Released(release);
-    let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
+    let released = Build::Released(Release::Latest);
+    let mut hosts = Hosts::of_release(Release::Latest, 3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     let mut builds: BTreeMap<u8, Build> = [15, 16, 17, 18].map(|number| (number, released)).into();

@@ -76,7 +76,7 @@ fn soak_join_works_from_a_private_directory_without_chkconfig() -> Result<()> {
 
 #[test]
 fn soak_a_downgrade_works_until_a_new_key_is_applied_and_is_then_refused() -> Result<()> {
-    scenario("downgrade", &Release::Fourth.program("etcd-manager")?.to_string_lossy())
+    scenario("downgrade", &Release::Latest.program("etcd-manager")?.to_string_lossy())
 }
 
 #[test]

@@ -187,14 +187,7 @@ fn await_recorded(managed: &Managed, revision: i64) -> Result<()> {
 #[tokio::test]
 async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_upgrade() -> Result<()>
 {
-    for release in Release::Latest.or_since_in_soak(Release::Second) {
-        restores_across_an_upgrade(release).await.context(release.commit())?;
-    }
-    Ok(())
-}
-
-async fn restores_across_an_upgrade(release: Release) -> Result<()> {
-    let released = release.program("etcd-manager")?;
+    let released = Release::Latest.program("etcd-manager")?;
     let managed = Managed::new(1, "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n")?;
     let run_released = |arguments: &[&str]| {
         let output = managed.run_program(&released, arguments, &[])?;

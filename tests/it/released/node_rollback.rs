@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::harness::{
     ctl,
@@ -13,16 +13,10 @@ use crate::harness::{
 
 #[test]
 fn a_restore_works_with_the_latest_release_of_the_node() -> Result<()> {
-    Release::Latest
-        .or_since_in_soak(Release::Third)
-        .try_for_each(|release| restore_with(release).context(release.commit()))
-}
-
-fn restore_with(release: Release) -> Result<()> {
     let managed = Managed::new(1, "")?;
     let manager = managed.root().join("etcd-manager");
     fs::copy(oracle::manager(), &manager)?;
-    fs::copy(release.program("etcd-node")?, managed.root().join("etcd-node"))?;
+    fs::copy(Release::Latest.program("etcd-node")?, managed.root().join("etcd-node"))?;
     let run = |arguments: &[&str]| {
         let output = managed.run_program(&manager, arguments, &[])?;
         ensure!(output.code == 0, "{arguments:?}: {output:?}");

@@ -288,8 +288,8 @@ fn restore(hosts: &Hosts, point: &Point) -> Result<()> {
     check_keys(hosts, point)
 }
 
-fn upgrade_and_return(release: Release, server: Kind, off_host: &Path) -> Result<()> {
-    let released = Build::Released(release);
+fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
+    let released = Build::Released(Release::Latest);
     let move_to = |hosts: &mut Hosts, build| move_cluster(hosts, build, released, server);
     let off_host = &off_host.display().to_string();
     let mut hosts = released_cluster(released, server, off_host)?;
@@ -334,31 +334,11 @@ fn upgrade_and_return(release: Release, server: Kind, off_host: &Path) -> Result
 }
 
 #[test]
-fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_a4f8a3e() -> Result<()> {
-    upgrade_and_return(Release::Fourth, Kind::Ours, tempfile::tempdir()?.path())
-}
-
-#[test]
-fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_a4f8a3e() -> Result<()> {
-    upgrade_and_return(Release::Fourth, Kind::Real36, tempfile::tempdir()?.path())
-}
-
-#[test]
-fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_70d7c81() -> Result<()> {
-    upgrade_and_return(Release::Fifth, Kind::Ours, tempfile::tempdir()?.path())
-}
-
-#[test]
-fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_70d7c81() -> Result<()> {
-    upgrade_and_return(Release::Fifth, Kind::Real36, tempfile::tempdir()?.path())
-}
-
-#[test]
 fn soak_a_cluster_of_etcd_node_is_upgraded_and_returns_to_the_latest_release() -> Result<()> {
-    upgrade_and_return(Release::Latest, Kind::Ours, tempfile::tempdir()?.path())
+    upgrade_and_return(Kind::Ours, tempfile::tempdir()?.path())
 }
 
 #[test]
 fn soak_a_cluster_of_stock_etcd_is_upgraded_and_returns_to_the_latest_release() -> Result<()> {
-    upgrade_and_return(Release::Latest, Kind::Real36, tempfile::tempdir()?.path())
+    upgrade_and_return(Kind::Real36, tempfile::tempdir()?.path())
 }

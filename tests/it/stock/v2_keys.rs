@@ -17,7 +17,6 @@ use crate::{
         manager::{Managed, kill_all, pids},
         oracle::{self, Kind, Version},
         phrases,
-        release::Release,
         safety::ensure_safety_eq,
         wait,
     },
@@ -154,26 +153,6 @@ fn v2_keys_are_restored_as_of_the_last_backup_before_a_moment() -> Result<()> {
 fn soak_v2_keys_are_restored_on_every_version() -> Result<()> {
     for kind in [Kind::Real34, Kind::Real35, Kind::Ours] {
         restores_an_earlier_moment(kind, 3).with_context(|| format!("{kind:?}"))?;
-    }
-    Ok(())
-}
-
-#[test]
-fn a_released_build_reads_backups_without_v2_keys_and_refuses_the_others() -> Result<()> {
-    let released = Release::Second.program("etcd-manager")?;
-    let managed = Managed::new(1, &(spec(Kind::Real35)? + BACKUP))?;
-    managed.ended(&["apply"], 0)?;
-    for (file, has_keys) in [("without.db", false), ("with.db", true)] {
-        if has_keys {
-            v2("PUT", &managed.urls()[0], "/_k?value=1")?;
-        }
-        managed.ended(&["backup", "create"], 0)?;
-        let id = backups(&managed)?[0]["id"].as_str().context("an ID")?.to_owned();
-        let export = ["backup", "export", "--from", "backups", "--id", &id, file];
-        let printed = managed.run_program(&released, &export, &[])?;
-        assert_eq!(managed.root().join(file).exists(), !has_keys, "{printed:?}");
-        let list = managed.run_program(&released, &["backup", "list", "--from", "backups"], &[])?;
-        assert_eq!(list.out.contains("API v2 keys"), has_keys, "{list:?}");
     }
     Ok(())
 }

@@ -264,33 +264,11 @@ fn soak_a_cluster_of_stock_etcd_knows_its_certificates() -> Result<()> {
 }
 
 #[test]
-fn soak_registration_waits_for_an_upgrade_but_revocation_does_not() -> Result<()> {
+fn soak_certificates_from_before_the_registry_are_registered_after_an_upgrade() -> Result<()> {
     let build = Build::Released(Release::Third);
     let mut hosts = Hosts::new(Profile { build, ..Profile::of(Kind::Ours) })?;
     hosts.install_on_workstation(Build::This)?;
-    hosts.exchange(15, Build::This)?;
-    hosts.exchange(16, Build::This)?;
-    wait::until_blocking(SOON, "`pki issue` names the host to upgrade", || {
-        let output = exits(&hosts, "pki issue ann --for operator", 0)?;
-        ensure!(
-            output.err.contains(&hosts.host(17)) && output.err.contains("upgrade"),
-            "{output:?}"
-        );
-        anyhow::Ok(())
-    })?;
-    hand_over(&hosts, "ann", "ann")?;
-    ensure!(exits(&hosts, "pki revoke ann", 0)?.err.contains(UNRECORDED));
-    check_revoked(&hosts, "ann")?;
-    // Commands that only read leave a downgrade possible.
-    for build in [Build::This, build, Build::This] {
-        hosts.exchange(17, build)?;
-        wait::until_blocking(SOON, "the agent has announced its build", || {
-            let status = hosts.status_of(17)?;
-            ensure!(status["builds"].is_null() == matches!(build, Build::This), "{status:#}");
-            anyhow::Ok(())
-        })?;
-        exits(&hosts, "pki show", 0)?;
-    }
+    [15, 16, 17].into_iter().try_for_each(|number| hosts.exchange(number, Build::This))?;
     wait::until_blocking(SOON, "`pki issue` registers the release's certificates", || {
         exits(&hosts, "pki issue bob --for operator", 0)?;
         metric(&hosts, "client_certificate_expiry_seconds{holder=\"app\"").map(drop)

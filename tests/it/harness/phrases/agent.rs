@@ -12,6 +12,7 @@ pub(crate) const BLOCKED: &str = "runs but is blocked";
 pub(crate) const HOST_LOST: &str = "has lost contact with";
 pub(crate) const HOST_BACK: &str = "is in contact with";
 pub(crate) const LEADER_ELECTED: &str = "leader agent in term";
+pub(crate) const LOG_TOO_NEW: &str = "uses features of a newer etcd-manager";
 pub(crate) const UPGRADE_FIRST: &str = "upgrade them first";
 pub(crate) const NO_LONGER_LEADER: &str = "no longer the leader";
 pub(crate) const CLOCK_OF: &str = "the clock of";

@@ -22,8 +22,6 @@ pub(crate) const QUORUM_IMPOSSIBLE: &str = "a quorum is impossible";
 pub(crate) const RECOVER_MANUALLY: &str = "`etcd-manager recover` to recover manually";
 pub(crate) const NEEDS_DECISION: &str = "needs a decision";
 pub(crate) const AUTH_CHANGED: &str = "users, roles or authentication were changed";
-pub(crate) const DELTAS_UNUSED: &str =
-    concat!("not used because ", "an agent ran an older version");
 pub(crate) const REQUESTED: &str = "requested by an operator";
 pub(crate) const CHOSEN: &str = "chosen: ";
 pub(crate) const IMAGE_BUILT: &str = "recovery image built";
@@ -74,10 +72,6 @@ pub(crate) fn power_off_unconfirmed(host: impl Display) -> String {
 
 pub(crate) fn gap_after(revision: impl Display) -> String {
     format!("no usable file continues from revision {revision}")
-}
-
-pub(crate) fn older_agent_on(host: impl Display) -> String {
-    format!("an older version runs on {host}")
 }
 
 pub(crate) fn installed_for(node: impl Display) -> String {

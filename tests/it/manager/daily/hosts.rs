@@ -7,10 +7,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::events;
 use crate::harness::{
-    hosts::{Build, Hosts, OPERATOR, joined},
-    http, phrases,
-    release::Release,
-    wait,
+    hosts::{Hosts, OPERATOR, joined},
+    http, phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -53,34 +51,5 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
         let page = hosts.network.on(OPERATOR, move || http::request("GET", &url, "/metrics"));
         ensure!(joined(page)?.body.contains("etcd_manager_"), "host {number}");
     }
-    Ok(())
-}
-
-#[test]
-fn soak_an_older_agent_is_named_instead_of_being_sent_what_it_cannot_read() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Second, 3, 0, "")?;
-    let output = hosts.run_of(Build::Released(Release::Second), &["apply"])?;
-    ensure!(output.code == 0, "{output:?}");
-    hosts.exchange(15, Build::This)?;
-    hosts.exchange(16, Build::This)?;
-    let (new, old) = (format!("{}:2378", hosts.host(15)), format!("{}:2378", hosts.host(17)));
-    let run = |hosts: &Hosts, command: &[&str], agent: &str| {
-        hosts.run_of(Build::This, &[command, &["--agent", agent]].concat())
-    };
-    hosts.write_spec("[apply]\ndeadline = \"1d\"\n")?;
-    for (command, agent) in
-        [(&["apply"][..], &new), (&["apply"], &old), (&["leader", "move", "n15"], &old)]
-    {
-        let output = run(&hosts, command, agent)?;
-        ensure!(
-            output.code == 5 && output.err.contains(&hosts.host(17)),
-            "{command:?}: {output:?}"
-        );
-    }
-    // The older agent reads entries that name their requester.
-    hosts.write_spec("[apply]\ndeadline = \"24h\"\n")?;
-    let output = run(&hosts, &["apply"], &new)?;
-    ensure!(output.code == 0, "{output:?}");
-    assert_eq!(hosts.await_converged(17)?["spec_revision"], 2);
     Ok(())
 }

@@ -256,28 +256,3 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     ensure_safety_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
     Ok(())
 }
-
-#[tokio::test]
-async fn released_builds_share_a_cluster_with_this_build_at_3_5() -> Result<()> {
-    let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &[])?;
-    cluster.nodes[1].release = Some(Release::Oldest);
-    cluster.nodes[2].release = Some(Release::Second);
-    for node in &mut cluster.nodes {
-        node.start()?;
-    }
-    cluster.ready().await?;
-    await_versions(&cluster.nodes[..1], "3.5.37 3.5.0 3.5.0")?;
-    // This member now publishes its new name in a v3 entry, and a later setting raises nothing.
-    cluster.nodes[0].set_flag("--name", "renamed");
-    restart(&mut cluster, 0, "3.6").await?;
-    for index in [1, 2] {
-        cluster.nodes[index].kill();
-        cluster.nodes[index].start()?;
-        cluster.ready().await?;
-        write_through(&cluster, index).await?;
-        let members = cluster.nodes[index].api()?.members().await?;
-        ensure!(members.iter().any(|member| member.name == "renamed"), "{members:?}");
-    }
-    await_versions(&cluster.nodes[1..], "3.5.21 3.5.0 -")?;
-    await_versions(&cluster.nodes[..1], "3.6.18 3.5.0 3.5.0")
-}

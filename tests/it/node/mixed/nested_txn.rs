@@ -50,7 +50,7 @@ async fn has_key(node: &Node, depth: usize) -> Result<bool> {
 #[tokio::test]
 async fn a_transaction_that_a_release_cannot_decode_is_refused() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 2], &[])?;
-    cluster.nodes[1].release = Some(Release::Third);
+    cluster.nodes[1].release = Some(Release::Latest);
     cluster.nodes.iter_mut().try_for_each(Node::start)?;
     cluster.ready().await?;
     let node = &cluster.nodes[0];
@@ -84,9 +84,9 @@ async fn members_agree_on_a_nested_put_under_nospace() -> Result<()> {
         (Kind::Real35, None, false),
         (Kind::Real34, None, true),
         (Kind::Ours, Some(Release::Third), true),
+        (Kind::Ours, Some(Release::Latest), false),
     ];
-    let stable = Release::stable().map(|release| (Kind::Ours, Some(release), false));
-    for (other, release, is_applied) in others.into_iter().chain(stable) {
+    for (other, release, is_applied) in others {
         // With this interval, the restart below replays the entry.
         let mut cluster = Cluster::prepare(&[Kind::Ours, other], &[])?;
         cluster.nodes[0].set_flag("--backend-batch-interval", "10m");

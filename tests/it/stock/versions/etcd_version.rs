@@ -194,24 +194,12 @@ async fn soak_the_program_is_switched_both_ways_at_each_version() -> Result<()> 
 }
 
 #[test]
-fn soak_released_programs_are_too_old_for_the_key() -> Result<()> {
+fn soak_an_early_etcd_node_is_too_old_for_the_key() -> Result<()> {
     [Release::Oldest, Release::Second].into_iter().try_for_each(|release| {
         let old_node =
             format!("[defaults]\nbinary = '{}'\n", release.program("etcd-node")?.display());
         let managed = Managed::new(1, &format!("etcd-version = '3.6'\n{old_node}"))?;
         ensure!(managed.ended(&["apply"], 5)?.contains(update::NODE_TOO_OLD));
-
-        let managed = Managed::new(1, "")?;
-        let said = managed.run_program(
-            &release.program("etcd-manager")?,
-            &["apply", "cluster.toml"],
-            &[],
-        )?;
-        ensure!(said.code == 0, "{said:?}");
-        let before = manager::pids(&managed.status()?)?;
-        managed.write_spec("etcd-version = '3.6'")?;
-        ensure!(managed.ended(&["apply"], 5)?.contains(update::AGENT_TOO_OLD));
-        assert_eq!(manager::pids(&managed.status()?)?, before);
         Ok(())
     })
 }
