@@ -171,7 +171,7 @@ def record_backup(output: Path, name: str, is_encrypted: bool) -> None:
     await_revision(10)
     etcdctl(root, "put", "config/colour", "blue")
     await_revision(11)
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     shutil.copytree(directory / "backups", output / name, ignore=shutil.ignore_patterns("scratch"))
     if is_encrypted:
         shutil.copy("backup.key", output)
@@ -195,7 +195,7 @@ def record_v2_backups(output: Path) -> None:
         single_host_spec("shop", sections)
         run(MANAGER, "apply")
         await_revision(2)
-        run(MANAGER, "stop", "--agent")
+        run(MANAGER, "stop", "--with-agent")
         ignore = shutil.ignore_patterns("scratch")
         shutil.copytree("backups", output / "backups" / name, ignore=ignore)
 
@@ -239,7 +239,7 @@ def record_stock(output: Path) -> None:
     wait_for("a recovery is possible", lambda: json.loads(run(*preview))["verdict"] == "choose")
     run(MANAGER, "recover", "--yes", "--accept-loss=any")
     apply("in-tree", "ask")
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     save_with_log(directory / "data/agent/control", output / "control/stock")
 
 
@@ -342,7 +342,7 @@ def record_limits(output: Path) -> None:
         lambda: any(b'"revision":5000' in it.read_bytes() for it in directory.glob("**/n1/stock")),
     )
     run(MANAGER, "restore", "--from-snapshot=low.db", "--confirm=shop")
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     save_with_log(next(directory.glob("**/control")), output / "control/limits")
 
 
@@ -359,7 +359,7 @@ def record_binary(output: Path) -> None:
     single_host_spec("shop", f'{sections}key-file = "backup.key"\nrecipients = ["{recipient}"]\n')
     run(MANAGER, "apply")
     wait_for("the binary is stored", lambda: list(Path("backups").glob("*/binaries/*")))
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     stored = next(Path("backups").glob("*/binaries"))
     shutil.copytree(stored, output / "backups/binary" / stored.parent.name / stored.name)
 
@@ -376,7 +376,7 @@ def record_eject(output: Path) -> None:
     units.mkdir(exist_ok=True)
     shutil.copy("units/127.0.0.1/etcd-shop-n1.service", units)
     wait_for("the cluster is released", lambda: run(MANAGER, "eject", "--release"))
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     os.kill(pid, signal.SIGKILL)
     save_with_log(directory / "data/agent/control", output / "control/ejected")
 
@@ -388,7 +388,7 @@ def record_single_host(output: Path) -> None:
     wait_for("etcd serves", lambda: etcdctl("put", "key", "value"))
     run(MANAGER, "adopt")
     run(MANAGER, "adopt", "--undo")
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     etcd.terminate()
     etcd.wait()
     save_with_log(next(directory.glob("**/control")), output / "control/adopted")
@@ -398,7 +398,7 @@ def record_single_host(output: Path) -> None:
     single_host_spec("copy", '[auth]\nuser = "root"\npassword-file = "password"\n')
     run(MANAGER, "restore", "--from", "/srv/plain/backups", "--confirm", "copy")
     run(MANAGER, "destroy", "--confirm", "copy")
-    run(MANAGER, "stop", "--agent")
+    run(MANAGER, "stop", "--with-agent")
     save_with_log(directory / "data/agent/control", output / "control/restored")
 
 
@@ -630,7 +630,7 @@ def record_split(output: Path) -> None:
             "host 15 forms its own group",
             lambda: re.search(
                 "begins the next group|starts a new control group",
-                hosts.manager("control", "recover", *lost),
+                hosts.manager("control", "recover", "--yes", "--lost", address(16), address(17)),
             ),
         )
     hosts.manager("recover", "--accept-loss=any", *lost)

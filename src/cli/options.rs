@@ -199,7 +199,7 @@ pub(crate) struct BackupSourceArgs {
     credentials_file: Option<PathBuf>,
     /// Decrypt backups with the offline key, or with any other file of age private keys [default: from the spec, and
     /// `ETCD_MANAGER_OFFLINE_KEY` or the context's key]
-    #[arg(long = "offline-key", alias = "key-file", value_name = "FILE")]
+    #[arg(long = "offline-key", value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
     agent_options: AgentArgs,

@@ -61,6 +61,6 @@ manager status
 manager stop --yes
 
 prepare x86-64 "$native"
-manager restore --from /mnt/aarch64/backups --key-file /mnt/backup.key --confirm check
+manager restore --from /mnt/aarch64/backups --offline-key /mnt/backup.key --confirm check
 manager ctl get --prefix '' | cmp - /mnt/written || failed "the restored keys differ"
 echo "ok: the backup from aarch64 restores on x86-64"

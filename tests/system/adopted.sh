@@ -8,8 +8,8 @@ set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3")
 # shellcheck source=tests/system/containers.sh
 . "$(dirname "$0")/containers.sh"
-from=(--from /mnt/nas/etcd --key-file offline.key)
-restore=(restore --ssh root --key-file offline.key --confirm-lost)
+from=(--from /mnt/nas/etcd --offline-key offline.key)
+restore=(restore --ssh root --offline-key offline.key --confirm-old-hosts-gone)
 
 # run_etcd HOST SCHEME INITIAL_CLUSTER [FLAG...]
 run_etcd() {

@@ -15,7 +15,7 @@ handbook=$(dirname "$0")/../../docs/handbook
 ip -n $switch addr add 10.0.0.100/24 dev br0; ip -n $switch link set lo up
 outside=(nsenter "--net=/run/netns/$switch" env -i) safe=$work/safe
 mkdir "$safe"
-from_nas=(--from /mnt/nas/etcd --key-file offline.key)
+from_nas=(--from /mnt/nas/etcd --offline-key offline.key)
 
 create_bucket() {
     echo 's3.bucket.create -name acme' | timeout 20 "${outside[@]}" "$weed" shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888 |
@@ -219,7 +219,7 @@ old_secrets_fail() {
     install -m 644 "$work/outdated.toml" "$home"
     expect 5 apply outdated.toml --yes; mentions --revert; rm "$home/outdated.toml"
     [ -z "$(find "$home" -name 'ca-key*')" ] || failed "a CA's key is on the colleague's disk"
-    ! on 9 etcd-manager backup verify "${@:2}" --key-file offline.key || failed "the old offline key decrypts the new backups"
+    ! on 9 etcd-manager backup verify "${@:2}" --offline-key offline.key || failed "the old offline key decrypts the new backups"
     [ -e "$work/people/old-app" ] || return 0
     cp "$home/ann/ca.pem" "$work/people/old-app"
     ! patience=3s reads old-app "$1" 2>/dev/null || failed "an application's old certificate works"
@@ -357,7 +357,7 @@ stock() {
     on 9 sh -c 'mkdir old && mv cluster.toml binaries.sum pki etcd old'
     expect 0 backup verify "${from_nas[@]}"
     expect 0 init prod 10.0.0.4 10.0.0.5 10.0.0.6 "${from_nas[@]}" --yes; mentions 'no digest of /opt/etcd/etcd'
-    local restore=(restore --ssh root --key-file offline.key --confirm-lost)
+    local restore=(restore --ssh root --offline-key offline.key --confirm-old-hosts-gone)
     # The stored binary needs a digest from elsewhere, and must match it.
     local stored=("$work"/nas/etcd/*/binaries/*) digest
     [ ${#stored[@]} = 1 ] && cmp "${stored[0]}" "$etcd/etcd" || failed "the binary is not stored once"
@@ -410,12 +410,12 @@ joined() {
     for host in 2 3; do
         write $((host - 1)) "for-$host"; back_up
         wipe $((host - 1)); start $host; replace_workstation
-        expect 0 init prod 10.0.0.$host --from s3://acme/etcd --credentials-file store.env --key-file offline.key --yes
+        expect 0 init prod 10.0.0.$host --from s3://acme/etcd --credentials-file store.env --offline-key offline.key --yes
         cp "$safe/reader.env" "$home/pki/host-files/etc/etcd-manager/prod-store.env"
-        expect 5 restore --key-file offline.key --dry-run; mentions prod-store.env
+        expect 5 restore --offline-key offline.key --dry-run; mentions prod-store.env
         cp "$safe/store.env" "$home/pki/host-files/etc/etcd-manager/prod-store.env"
         join_host $host
-        expect 0 restore --key-file offline.key --confirm-lost
+        expect 0 restore --offline-key offline.key --confirm-old-hosts-gone
         serves $host
     done
     # A host that joins again does not get an empty cluster unasked.
@@ -447,13 +447,13 @@ without() { rm -rf "$work/nas/partial"; cp -r "$work/nas/etcd" "$work/nas/partia
 
 bad_inputs() {
     expect 0 backup keygen wrong.key
-    unusable wrong.key --from /mnt/nas/etcd --key-file wrong.key
-    unusable missing.key --from /mnt/nas/etcd --key-file missing.key
-    unusable /mnt/nas/missing --from /mnt/nas/missing --key-file offline.key
+    unusable wrong.key --from /mnt/nas/etcd --offline-key wrong.key
+    unusable missing.key --from /mnt/nas/etcd --offline-key missing.key
+    unusable /mnt/nas/missing --from /mnt/nas/missing --offline-key offline.key
     cp "$work"/1/root/etc/etcd-manager/backup*.key "$home/hosts.key"
-    unusable "stored CA" --from /mnt/nas/etcd --key-file hosts.key
-    without '*.json.age'; unusable rebuild.json.age --from /mnt/nas/partial --key-file offline.key
-    without '*.db.zst.age'; unusable damaged --from /mnt/nas/partial --key-file offline.key
+    unusable "stored CA" --from /mnt/nas/etcd --offline-key hosts.key
+    without '*.json.age'; unusable rebuild.json.age --from /mnt/nas/partial --offline-key offline.key
+    without '*.db.zst.age'; unusable damaged --from /mnt/nas/partial --offline-key offline.key
 }
 
 refusals() {
@@ -462,18 +462,18 @@ refusals() {
     replace_workstation
     bad_inputs
 
-    local before restore=(restore --ssh root --key-file offline.key); before=$(pids 1)
+    local before restore=(restore --ssh root --offline-key offline.key); before=$(pids 1)
     expect 0 init prod 10.0.0.2 "${from_nas[@]}" --yes
-    expect 5 "${restore[@]}" --confirm-lost; mentions 10.0.0.1
+    expect 5 "${restore[@]}" --confirm-old-hosts-gone; mentions 10.0.0.1
     [ "$(pids 1)" = "$before" ] || failed "the old cluster was disturbed"
     # A node that answers is enough.
     firewall 1 'tcp dport 2378 drop'
-    expect 5 "${restore[@]}" --confirm-lost; mentions 10.0.0.1
+    expect 5 "${restore[@]}" --confirm-old-hosts-gone; mentions 10.0.0.1
     # An old host that is only stopped is not overwritten.
     firewall 1; on 1 systemctl stop etcd etcd-manager
     replace_workstation
     expect 0 init prod 10.0.0.1 "${from_nas[@]}" --yes
-    expect 5 "${restore[@]}" --confirm-lost; mentions empty
+    expect 5 "${restore[@]}" --confirm-old-hosts-gone; mentions empty
 
     wipe 1; replace_workstation
     expect 0 init prod 10.0.0.2 "${from_nas[@]}" --yes
@@ -483,12 +483,12 @@ refusals() {
     expect 1 backup verify "${from_nas[@]}" --max-age 1s
     untouched 2
     cp -p "$home/pki/rebuild.json" "$work"
-    expect 0 "${restore[@]}" --confirm-lost
+    expect 0 "${restore[@]}" --confirm-old-hosts-gone
 
     # A command that died just before it finished must not restore again.
     write 2 later; cp -p "$work/rebuild.json" "$home/pki"
-    expect 0 "${restore[@]}" --confirm-lost
-    expect 2 "${restore[@]}" --confirm-lost
+    expect 0 "${restore[@]}" --confirm-old-hosts-gone
+    expect 2 "${restore[@]}" --confirm-old-hosts-gone
     back_up
     expect 5 init prod 10.0.0.2 "${from_nas[@]}" --yes
     expect 0 apply
@@ -506,7 +506,7 @@ refusals() {
 
 # The CA comes from a copy, the host joins without SSH, and the agents finish an interrupted restore.
 variations() {
-    local restore=(restore --key-file offline.key --confirm-lost) open
+    local restore=(restore --offline-key offline.key --confirm-old-hosts-gone) open
     start 1 2 3
     expect 0 init prod 10.0.0.1 --no-auth --backup-to /mnt/nas/etcd
     mv "$home/offline.key" "$safe"
@@ -555,7 +555,7 @@ variations() {
 
 # Production on host 1 is copied to hosts 2 to 4, with credentials that can only read its bucket.
 staging() {
-    local from=(--from s3://acme/etcd --credentials-file reader.env --key-file prod.key) before
+    local from=(--from s3://acme/etcd --credentials-file reader.env --offline-key prod.key) before
     local copy=(restore --ssh root "${from[@]}" --confirm staging) init=(init staging 10.0.0.2 10.0.0.3 10.0.0.4)
     start_s3; start 1 2 3 4
     cp -p "$safe/store.env" "$home"

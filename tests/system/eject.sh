@@ -183,7 +183,7 @@ original() {
     expect 0 member move n3 --host 10.0.0.4 --ssh root --yes
     expect 0 backup create
     eventually "the cluster can be rebuilt" on 9 sh -c 'etcd-manager status | grep "can be rebuilt"'
-    expect 0 backup verify --from /mnt/nas/etcd --key-file offline.key; mentions continues
+    expect 0 backup verify --from /mnt/nas/etcd --offline-key offline.key; mentions continues
     endpoints=https://10.0.0.1:2379,https://10.0.0.4:2379
     power_cycle 1
     is_revoked 4 || failed "the new host admits a revoked certificate"

@@ -131,7 +131,7 @@ kill_under_writes() {
     start_guest
     keeps_every_write "the guest was killed"
     expect 0 plan --exit-code
-    expect 0 backup verify "$backup"
+    expect 0 backup verify --id "$backup"
     expect 0 backup verify
     expect 0 backup create
 }

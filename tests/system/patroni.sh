@@ -62,7 +62,7 @@ kill_tree() {
 finish() {
     local code=$? name pid
     for name in "${!patroni[@]}"; do crash "$name"; done
-    if ! manager stop --agent >stopped 2>&1; then
+    if ! manager stop --with-agent >stopped 2>&1; then
         echo "FAILED: the cluster does not stop"; cat stopped; code=1
         # The agent and the shims have this run's directory in their arguments.
         for pid in $(pgrep -f "^$programs/etcd-manager .*$work/"); do kill_tree "$pid"; done

@@ -187,33 +187,6 @@ fn every_option_under_a_heading_exists() {
 }
 
 #[test]
-fn released_spellings_work_but_are_hidden() {
-    for (path, released, rest) in [
-        ("recover", "--confirm-lost", "h"),
-        ("control recover", "--confirm-lost", "h"),
-        ("restore", "--confirm-lost", ""),
-        ("restore", "--key-file", "k"),
-        ("backup verify", "--key-file", "k --from b"),
-        ("backup verify", "20270103T041720Z", ""),
-        ("init", "--key-file", "k --from b"),
-    ] {
-        let parse = |options: &str| {
-            command().try_get_matches_from(format!("m {path} {options}").split_whitespace())
-        };
-        assert!(parse(&format!("{released} {rest}")).is_ok(), "{path} {released}");
-        assert!(!parse("--help").unwrap_err().to_string().contains(released), "{path} {released}");
-    }
-    for (option, ends_agent) in [("--with-agent", true), ("--agent", true), ("--agent=h:1", false)]
-    {
-        let parsed = Arguments::try_parse_from(["m", "stop", option]).unwrap().command;
-        assert!(
-            matches!(parsed, Command::Stop(stop) if stop.ends_agent() == ends_agent),
-            "{option}"
-        );
-    }
-}
-
-#[test]
 fn a_command_that_users_expect_leads_to_the_right_one() {
     for (typed, wrong, right) in
         [("upgrade", "migrate", "'apply'"), ("backup restore", "create", "'etcd-manager restore'")]

@@ -28,7 +28,7 @@ pub(crate) struct PkiDirArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Spec file that supplies the PKI directory and the host names
-    #[arg(short = 'f', long = "file", alias = "spec", value_name = "FILE")]
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub(crate) spec: Option<PathBuf>,
     /// Use the PKI directory of this saved cluster (docs/commands/contexts.md)
     #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]

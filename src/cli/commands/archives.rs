@@ -45,7 +45,7 @@ pub(crate) enum ArchivesVerb {
 #[derive(Debug, Args)]
 pub(crate) struct ArchiveLocationArgs {
     /// Also search this archive directory, for example that of a removed node with its own data-dir
-    #[arg(long = "dir", alias = "folder", value_name = "DIR")]
+    #[arg(long = "dir", value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
     /// Ask the agents on all hosts
     #[arg(long)]

@@ -133,9 +133,6 @@ pub(crate) struct Verify {
     /// Verify this backup; a prefix of the name is enough [default: the latest backup]
     #[arg(long, value_name = "BACKUP")]
     id: Option<String>,
-    // The released spelling of `--id`.
-    #[arg(hide = true, conflicts_with = "id")]
-    backup: Option<String>,
     #[command(flatten)]
     drill: drill::DrillArgs,
     #[command(flatten)]
@@ -187,7 +184,7 @@ pub(crate) async fn run(
             let interrupted = "interrupted; the agent continues the backup";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
-        BackupVerb::Verify(Verify { id, backup, drill, ask }) => {
+        BackupVerb::Verify(Verify { id, drill, ask }) => {
             if let Some(path) = &drill.from_snapshot {
                 return drill::of_snapshot(path, ask.output, environment, ui).await;
             }
@@ -195,9 +192,7 @@ pub(crate) async fn run(
                 return drill::run(request, ask.output, environment, ui).await;
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
-            let request = VerifyBackupRequest {
-                id: id.as_ref().or(backup.as_ref()).cloned().unwrap_or_default(),
-            };
+            let request = VerifyBackupRequest { id: id.clone().unwrap_or_default() };
             let lines = agent.verify_backup(request).await.map_err(refused)?;
             let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await

@@ -57,7 +57,7 @@ pub(crate) struct Recover {
     pub(crate) dry_run: bool,
     /// Confirm that this host is permanently off and will be wiped before it boots again.
     /// Repeatable. Refused if the host answers
-    #[arg(long = "lost", alias = "confirm-lost", value_name = "HOST", num_args = 1.., conflicts_with = "ssh")]
+    #[arg(long = "lost", value_name = "HOST", num_args = 1.., conflicts_with = "ssh")]
     pub(crate) confirm_lost: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long, conflicts_with = "dry_run")]

@@ -19,7 +19,7 @@ pub(crate) struct Env {
     /// Node name
     pub(crate) node: String,
     /// Output format
-    #[arg(long = "output", alias = "format", value_name = "OUTPUT", value_enum, default_value_t)]
+    #[arg(long = "output", value_name = "OUTPUT", value_enum, default_value_t)]
     pub(crate) format: Form,
     #[command(flatten)]
     program: ProgramOption,

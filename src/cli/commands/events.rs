@@ -34,12 +34,9 @@ pub(crate) struct Events {
     /// Spec file, as an option
     #[arg(long = "file", value_name = "FILE", conflicts_with = "argument")]
     option: Option<PathBuf>,
-    /// Keep printing new events. As for `logs`, -f is short for this
-    #[arg(long)]
+    /// Keep printing new events
+    #[arg(short, long)]
     follow: bool,
-    // Released builds take `-f FILE` for `--file`, so only a bare `-f` follows.
-    #[arg(short = 'f', value_name = "FILE", num_args = 0..=1, hide = true)]
-    file: Option<Option<PathBuf>>,
     /// Print the audit log of all hosts instead: who changed the cluster or exported its data. See
     /// docs/access/audit.md
     #[arg(long, conflicts_with = "follow")]
@@ -57,11 +54,7 @@ pub(crate) struct Events {
 impl Events {
     fn file(&self) -> PathBuf {
         let given = self.argument.clone().or_else(|| self.option.clone());
-        given.or_else(|| self.file.clone().flatten()).unwrap_or_else(|| connect::DEFAULT.into())
-    }
-
-    fn follows(&self) -> bool {
-        self.follow || self.file == Some(None)
+        given.unwrap_or_else(|| connect::DEFAULT.into())
     }
 }
 
@@ -99,7 +92,7 @@ pub(crate) async fn run(
             let is_alone = |spec: &ClusterSpec| remote_hosts(spec).is_empty();
             let spec = spec::load_despite_errors(&file).ok().filter(is_alone);
             let spec =
-                spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follows());
+                spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follow);
             let Some(spec) = spec else { return Err(unreachable) };
             if arguments.audit {
                 let logs = [audit::read(&spec.agent.state_dir)];
@@ -123,7 +116,7 @@ pub(crate) async fn run(
                 return Ok(Outcome::Done);
             }
         }
-        if !arguments.follows() {
+        if !arguments.follow {
             return Ok(Outcome::Done);
         }
         tokio::select! {

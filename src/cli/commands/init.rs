@@ -98,7 +98,7 @@ pub(crate) struct Init {
     #[arg(conflicts_with = "auth")]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key
-    #[arg(long = "offline-key", alias = "key-file", value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
+    #[arg(long = "offline-key", value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
     key_file: Option<PathBuf>,
     /// With --from: your name, for your new certificate [default: that of your context, or admin]
     #[arg(long, value_name = "NAME", requires = "from", conflicts_with_all = ["backup_to", "auth"])]

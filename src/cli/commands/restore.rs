@@ -97,7 +97,7 @@ struct RestoreArgs {
     confirm: Option<String>,
     /// For a rebuild after `init --from`: confirm that all old hosts are wiped or permanently off.
     /// --yes does not imply this
-    #[arg(long = "confirm-old-hosts-gone", alias = "confirm-lost")]
+    #[arg(long = "confirm-old-hosts-gone")]
     confirm_lost: bool,
     /// How long to follow the restore; it continues afterwards. With --prefix: stop writing after
     /// this long

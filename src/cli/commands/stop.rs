@@ -27,9 +27,8 @@ pub(crate) struct Stop {
     #[arg(long, conflicts_with = "agent")]
     with_agent: bool,
     /// Address or socket path of the agent that receives the request [default: any agent of the cluster]
-    // Without a value, it is the released spelling of `--with-agent`.
-    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_parser = address, help_heading = CONNECTION)]
-    pub(crate) agent: Option<Option<String>>,
+    #[arg(long, value_name = "HOST:PORT", value_parser = address, help_heading = CONNECTION)]
+    pub(crate) agent: Option<String>,
     #[command(flatten)]
     tls: Parsed<TlsArgs>,
     /// Time limit
@@ -44,11 +43,7 @@ pub(crate) struct Stop {
 
 impl Stop {
     pub(crate) fn agent_options(&self) -> AgentOptions {
-        AgentOptions { agent: self.agent.clone().flatten(), tls: self.tls.clone() }
-    }
-
-    pub(crate) fn ends_agent(&self) -> bool {
-        self.with_agent || self.agent == Some(None)
+        AgentOptions { agent: self.agent.clone(), tls: self.tls.clone() }
     }
 }
 
@@ -84,14 +79,11 @@ pub(crate) async fn run(
         ui.line("nothing is running");
         return Ok(Outcome::Done);
     };
-    let hello = if stop.ends_agent() {
-        Some(agent.hello(HelloRequest {}).await?.into_inner())
-    } else {
-        None
-    };
+    let hello =
+        if stop.with_agent { Some(agent.hello(HelloRequest {}).await?.into_inner()) } else { None };
     let remote =
         hello.as_ref().map(|it| &it.host).filter(|it| !it.is_empty() && !host::is_local(it));
-    if let Some(host) = remote.filter(|_| stop.with_agent) {
+    if let Some(host) = remote {
         let text = format!(
             "nothing was stopped: the agent that answers is on {host}, not on this machine\nRun the command on the host whose agent should stop, or omit --with-agent"
         );
@@ -103,10 +95,7 @@ pub(crate) async fn run(
     let outcome = ui.follow(lines, stop.output).await?;
     if let Some(hello) = hello.as_ref().filter(|_| outcome.code() == 0) {
         agent.shutdown(ShutdownRequest {}).await?;
-        match remote {
-            Some(host) => ui.note(&format!("the agent on {host} was told to exit")),
-            None => connect::await_gone(hello.pid).await?,
-        }
+        connect::await_gone(hello.pid).await?;
     }
     Ok(outcome)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Command;
 
-/// Spellings that may exist only as aliases, each with the name to use.
+/// Spellings that no option may have, each with the name to use.
 const SYNONYMS: [(&str, &str); 11] = [
     ("carried", "distributed"),
     ("spec", "file"),
@@ -48,7 +48,7 @@ fn no_option_uses_a_synonym() {
                 || synonym == "cluster" && has(&command, "endpoints");
             assert!(
                 is_distinct || !has(&command, synonym),
-                "{path}: make --{synonym} an alias of --{name}"
+                "{path}: use --{name} instead of --{synonym}"
             );
         }
     }
@@ -62,8 +62,8 @@ fn a_short_option_means_the_same_everywhere() {
             let (Some(short), Some(long)) = (argument.get_short(), argument.get_long()) else {
                 continue;
             };
-            // `logs -f` follows, as `tail -f` does.
-            if (path.as_str(), short) != ("logs", 'f') {
+            // `logs -f` and `events -f` follow, as `tail -f` does.
+            if !matches!((path.as_str(), short), ("logs" | "events", 'f')) {
                 let first = meanings.entry(short).or_insert_with(|| long.to_owned());
                 assert_eq!(first, long, "{path}: -{short}");
             }
@@ -85,22 +85,11 @@ fn related_options_come_together() {
     }
 }
 
+/// The manual of 1.3 mentions it.
 #[test]
-fn old_spellings_still_parse() {
-    for line in [
-        "env n1 --format json",
-        "archives list --folder d",
-        "archives purge a --folder d",
-        "pki init --spec f",
-        "pki issue h --spec f",
-        "pki show --spec f",
-        "pki rotate trust --spec f",
-        "pki rotate drop --carried",
-    ] {
-        let words = ["etcd-manager"].into_iter().chain(line.split(' '));
-        let parsed = crate::arguments::command().try_get_matches_from(words);
-        assert!(parsed.is_ok(), "{line}: {parsed:?}");
-    }
+fn the_earlier_name_of_distributed_still_parses() {
+    let words = ["etcd-manager", "pki", "rotate", "drop", "--carried"];
+    crate::arguments::command().try_get_matches_from(words).unwrap();
 }
 
 #[test]

@@ -209,7 +209,7 @@ impl Drop for Managed {
                 eprintln!("status at the failure:\n{}{}", said.out, said.err);
             }
         }
-        drop(self.run(&["stop", "--agent"]));
+        drop(self.run(&["stop", "--with-agent"]));
         let gone =
             wait::until_blocking(Duration::from_secs(20), "all processes have exited", || {
                 let left = self.processes().unwrap_or_default();

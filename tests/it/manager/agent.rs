@@ -104,7 +104,7 @@ fn a_new_agent_waits_until_the_last_one_has_closed_the_control_log() -> Result<(
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
     let dir = PathBuf::from(managed.status()?["agent"]["state_dir"].as_str().context("dir")?);
-    managed.ended(&["stop", "--agent", "-f", "cluster.toml"], 0)?;
+    managed.ended(&["stop", "--with-agent", "-f", "cluster.toml"], 0)?;
     let held = wait::until_blocking(SOON, "the log is closed", || {
         let segment = dir.join("control/wal/0000000000000000-0000000000000000.wal");
         ensure!(segment.exists(), "{}", segment.display());

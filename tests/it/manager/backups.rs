@@ -149,7 +149,7 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     assert_eq!(list(&managed)?[0]["revision"], 21);
     let newest = verified_with(&managed, 20)?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     for node in ["n1", "n2", "n3"] {
         let data = managed.root().join("data").join(node);
         #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
@@ -317,7 +317,7 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
     managed.ended(&["backup", "verify"], 0)?;
     assert_eq!(fs::read(packed(&copies[0]))?, fs::read(packed(&copies[1]))?, "it was refilled");
 
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     damage(&copies[0])?;
     let id = copies[1]["id"].as_str().context("a name")?;
     let output = managed.ended(&["backup", "export", "out.db", "--id", id], 0)?;
@@ -336,7 +336,7 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
     assert_eq!(documents::rows(&read, 1)?.into_iter().filter(is_damaged).count(), 2, "{read:?}");
 
     managed.ended(&["apply"], 0)?;
-    let output = managed.ended(&["backup", "verify", id], 1)?;
+    let output = managed.ended(&["backup", "verify", "--id", id], 1)?;
     ensure!(
         output.contains("one/it-") && output.contains(phrases::backup::UNRESTORABLE),
         "{output}"
@@ -381,7 +381,7 @@ fn prune_follows_the_applied_retention_with_and_without_an_agent() -> Result<()>
         anyhow::Ok(())
     };
     prune_keeps_all()?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     prune_keeps_all()?;
 
     // The files return after the agent has pruned them by the shorter retention.
@@ -392,7 +392,7 @@ fn prune_follows_the_applied_retention_with_and_without_an_agent() -> Result<()>
     managed.ended(&["backup", "prune"], 0)?;
     let kept = ids()?;
     ensure!(kept.len() <= 2, "the latest backup and the manual one: {kept:?}");
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     files.iter().try_for_each(|(content, path)| disk::replace(&disk::RealDisk, path, content))?;
     let output = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
     ensure!(output.contains(phrases::backup::PRUNED_BY_RETENTION), "{output}");
@@ -573,7 +573,7 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
         files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(".delta.zst")).max();
     OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;
     let id = backup["id"].as_str().context("an id")?;
-    let output = managed.ended(&["backup", "verify", id], 1)?;
+    let output = managed.ended(&["backup", "verify", "--id", id], 1)?;
     ensure!(output.contains(&phrases::backup::deltas_end_at(2)), "{output}");
     ensure!(managed.ended(&["events"], 0)?.contains(&phrases::backup::damaged(".delta.zst")));
     ensure!(list(&managed)?.last().is_some_and(|first| first["reaches_revision"] == 2));

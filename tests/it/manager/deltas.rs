@@ -239,7 +239,7 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
         }
         Ok::<_, anyhow::Error>(())
     })?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     for node in ["n1", "n2", "n3"] {
         #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
         fs::remove_dir_all(managed.root().join("data").join(node))?;

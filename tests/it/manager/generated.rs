@@ -20,7 +20,7 @@ async fn one_environment_starts_etcd_node_and_stock_etcd() -> Result<()> {
         let mut processes = Vec::new();
         for name in ["n1", "n2", "n3"] {
             let output =
-                managed.run(&["env", name, "--format", "json", "--file", "cluster.toml"])?;
+                managed.run(&["env", name, "--output", "json", "--file", "cluster.toml"])?;
             ensure!(output.code == 0, "{output:?}");
             let environment: serde_json::Map<String, serde_json::Value> =
                 serde_json::from_str(&output.out).with_context(|| output.out.clone())?;
@@ -50,7 +50,7 @@ fn environment_and_flags_come_in_every_form() -> Result<()> {
     let shell = managed.run(&["env", "n2", "--file", "cluster.toml"])?;
     ensure!(shell.code == 0 && shell.out.contains("export ETCD_NAME='n2'"), "{shell:?}");
     ensure!(shell.out.contains("ETCD_INITIAL_CLUSTER_STATE='new'"), "{shell:?}");
-    let unit = managed.run(&["env", "n2", "--format", "systemd", "--file", "cluster.toml"])?;
+    let unit = managed.run(&["env", "n2", "--output", "systemd", "--file", "cluster.toml"])?;
     ensure!(unit.code == 0 && unit.out.contains("ETCD_NAME="), "{unit:?}");
     let flags = managed.run(&["flags", "n2", "--file", "cluster.toml"])?;
     ensure!(flags.code == 0 && flags.out.contains("--name=n2"), "{flags:?}");

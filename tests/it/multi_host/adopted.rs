@@ -252,7 +252,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     let pid = run(&["adopt", "other.toml", "--dry-run"])?.err;
     let pid = pid.split_once("pid ").and_then(|(_, rest)| rest.split_once(',')).context("a pid")?.0;
     end_and_start(&manual, 15, pid.parse()?)?;
-    ensure!(run(&["stop", "--agent"])?.code == 0, "the agent must stop");
+    ensure!(run(&["stop", "--with-agent"])?.code == 0, "the agent must stop");
     Ok(())
 }
 
@@ -271,7 +271,7 @@ fn a_member_that_was_never_adopted_is_not_reported_as_stopped_r21() -> Result<()
     ensure!(member["state"] == "foreign" && member["health"] == "unknown", "{status:#}");
     let said = run(&["adopt"])?;
     ensure!(said.code == 0, "the advice must work: {said:?}");
-    ensure!(run(&["stop", "--agent"])?.code == 0, "the agent must stop");
+    ensure!(run(&["stop", "--with-agent"])?.code == 0, "the agent must stop");
     Ok(())
 }
 
@@ -300,7 +300,7 @@ fn undo_after_an_upgrade_requires_the_old_script_to_start_the_new_version() -> R
     fs::copy(&next, &etcd)?;
     let said = run(&["adopt", "--undo"])?;
     ensure!(said.code == 0 && said.out.contains(&adoption::restored_on_host("/")), "{said:?}");
-    ensure!(run(&["stop", "--agent"])?.code == 0, "the agent must stop");
+    ensure!(run(&["stop", "--with-agent"])?.code == 0, "the agent must stop");
     Ok(())
 }
 

@@ -57,7 +57,7 @@ fn soak_archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()
     );
     hosts.shows = None;
     for dir in ["/etc", "/etc/archive/../../etc"] {
-        let output = hosts.run(&[&["archives", "list", "--folder", dir][..], &AGENT].concat())?;
+        let output = hosts.run(&[&["archives", "list", "--dir", dir][..], &AGENT].concat())?;
         not_granted(&output)?;
         ensure!(
             output.code == 4 && output.err.contains(phrases::storage::FOREIGN_DIRECTORY),

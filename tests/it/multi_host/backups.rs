@@ -151,7 +151,7 @@ fn soak_cluster_is_restored_on_new_hosts() -> Result<()> {
     old.ended(&["apply"], 0)?;
     ctl::ok(oracle::Version::V35, &old.endpoints(), &["put", "kept", "yes"])?;
     old.ended(&["backup", "create"], 0)?;
-    old.ended(&["stop", "--agent"], 0)?;
+    old.ended(&["stop", "--with-agent"], 0)?;
     let hosts = Hosts::before_apply(Profile::with(""))?;
     let from = old.root().join("backups").display().to_string();
     let arguments = ["restore", "--from", &from, "--confirm", "many", "--timeout", "90s"];

@@ -23,18 +23,23 @@ fn formed(count: u8) -> Result<Hosts> {
 /// Re-forms the control group on one host, falsely confirming `lost` as off.
 fn decide_alone(hosts: &Hosts, number: u8, lost: &[u8]) -> Result<()> {
     undecided(hosts, number)?;
-    report_lost(hosts, &["control", "recover", "--yes", "--agent", &agent(number)], lost)
+    report_lost(hosts, &["control", "recover", "--yes", "--agent", &agent(number)], "--lost", lost)
 }
 
 /// Recovers the etcd cluster on that host, with the same false confirmation.
 fn serve_alone(hosts: &Hosts, number: u8, lost: &[u8]) -> Result<()> {
     let own = agent(number);
-    report_lost(hosts, &["recover", "--yes", "--accept-loss", "any", "--agent", &own], lost)
+    report_lost(
+        hosts,
+        &["recover", "--yes", "--accept-loss", "any", "--agent", &own],
+        "--confirm-lost",
+        lost,
+    )
 }
 
-fn report_lost(hosts: &Hosts, command: &[&str], lost: &[u8]) -> Result<()> {
+fn report_lost(hosts: &Hosts, command: &[&str], option: &str, lost: &[u8]) -> Result<()> {
     let lost: Vec<String> = lost.iter().map(|number| hosts.host(*number)).collect();
-    let lost = lost.iter().flat_map(|host| ["--confirm-lost", host]);
+    let lost = lost.iter().flat_map(|host| [option, host]);
     let output = hosts.run(&command.iter().copied().chain(lost).collect::<Vec<_>>())?;
     note(&format!("{}{}", output.out, output.err));
     ensure!(output.code == 0, "{output:?}");

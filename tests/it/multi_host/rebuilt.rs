@@ -35,7 +35,7 @@ fn await_codes(hosts: &Hosts, number: u8, expected: &[&str]) -> Result<()> {
 
 /// `source` has the options that name the destination.
 fn rebuild(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
-    let source = [source, &["--key-file", "offline.key"]].concat();
+    let source = [source, &["--offline-key", "offline.key"]].concat();
     wait::until_blocking(SOON, "a drill passes", || {
         hosts.succeed(&["backup", "create"])?;
         hosts.succeed(&[&["backup", "verify"][..], &source[..]].concat())
@@ -52,12 +52,18 @@ fn rebuild(hosts: &mut Hosts, source: &[&str]) -> Result<()> {
     let unconfirmed = hosts.run(&init)?;
     ensure!(unconfirmed.code == 5 && !hosts.spec().exists(), "{unconfirmed:?}");
     hosts.succeed(&[&init[..], &["--yes"]].concat())?;
-    let dry_run = ["restore", "--key-file", "offline.key", "--dry-run"];
+    let dry_run = ["restore", "--offline-key", "offline.key", "--dry-run"];
     let early = hosts.run(&dry_run)?;
     ensure!(early.code == 4 && early.err.contains(&address), "{early:?}");
     hosts.join(NEW, Build::This)?;
     hosts.succeed(&dry_run)?;
-    let done = hosts.run(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
+    let done = hosts.run(&[
+        "restore",
+        "--offline-key",
+        "offline.key",
+        "--confirm-old-hosts-gone",
+        "--yes",
+    ])?;
     let explains = [TEMPORARY_CLUSTER, NEW_ADDRESSES].iter().all(|it| done.err.contains(it));
     ensure!(done.code == 0 && explains, "{done:?}");
     await_codes(hosts, NEW, &[])
@@ -110,7 +116,7 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
     wait::until_blocking(SOON, "the kit has the last spec", || {
         run("backup create")?;
         let drill =
-            run(&format!("backup verify --from {to} --key-file offline.key --output json"))?;
+            run(&format!("backup verify --from {to} --offline-key offline.key --output json"))?;
         ensure!(serde_json::from_str::<Value>(&drill)?["kit"]["spec_revision"] == 3, "{drill}");
         Ok(())
     })?;
@@ -122,9 +128,9 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
     fs::remove_file(hosts.contexts_of(OPERATOR))?;
 
     let address = hosts.host(NEW);
-    let init = ["init", "many", &address, "--from", to, "--key-file", "offline.key", "--yes"];
+    let init = ["init", "many", &address, "--from", to, "--offline-key", "offline.key", "--yes"];
     fs::write(hosts.spec(), with_admin)?;
-    let in_clone = hosts.run(&["init", "many", "--from", to, "--key-file", "offline.key"])?;
+    let in_clone = hosts.run(&["init", "many", "--from", to, "--offline-key", "offline.key"])?;
     ensure!(in_clone.code == 5 && in_clone.err.contains("--operator"), "{in_clone:?}");
     fs::remove_file(hosts.spec())?;
     let refused = hosts.run(&init)?;
@@ -132,7 +138,13 @@ fn soak_a_new_workstation_uses_neither_a_removed_name_nor_old_addresses() -> Res
     ensure!(refused.err.contains("ann") && !home.join("pki").exists(), "{refused:?}");
     hosts.succeed(&[&init[..], &["--operator", "ann"]].concat())?;
     hosts.join(NEW, Build::This)?;
-    hosts.succeed(&["restore", "--key-file", "offline.key", "--confirm-lost", "--yes"])?;
+    hosts.succeed(&[
+        "restore",
+        "--offline-key",
+        "offline.key",
+        "--confirm-old-hosts-gone",
+        "--yes",
+    ])?;
     hosts.succeed(&["ctl", "get", "key"])?;
 
     fs::write(hosts.spec(), outdated)?;
@@ -174,7 +186,8 @@ fn soak_a_rebuild_from_a_write_once_bucket_has_the_ca_and_the_revocations() -> R
     let (mut hosts, s3) = with_object_store("write-once")?;
     let file = s3.credentials();
     let source = ["--from", "s3://one", "--credentials-file", file.as_str()];
-    let drill = [["backup", "verify", "--key-file=offline.key", "--output=json"], source].concat();
+    let drill =
+        [["backup", "verify", "--offline-key=offline.key", "--output=json"], source].concat();
     let await_revocations = |hosts: &Hosts, more_than: u64| {
         wait::until_blocking(SOON, "the drill finds the revocations", || {
             let output = hosts.run_of(Build::This, &drill)?;

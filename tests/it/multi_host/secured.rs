@@ -141,7 +141,7 @@ fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
     }
     // A restarted agent makes new handshakes with the agents that kept running.
     for (number, phase) in
-        [(15, &["rotate", "trust"][..]), (16, &["rotate", "reissue", "--carried"])]
+        [(15, &["rotate", "trust"][..]), (16, &["rotate", "reissue", "--distributed"])]
     {
         hosts.certify(phase)?;
         hosts.kill_agent(number);
@@ -193,7 +193,7 @@ fn drop_ca(hosts: &Hosts, held: PathBuf) -> Result<()> {
                 is_connected.recv_timeout(SOON)?,
                 "the client must connect before the rotation"
             );
-            hosts.certify(&["rotate", "drop", "--carried"])?;
+            hosts.certify(&["rotate", "drop", "--distributed"])?;
             wait::until_blocking(SOON, "connections that use the old CA are closed", || {
                 let log = hosts.log_of(17);
                 ensure!(log.contains(phrases::access::NO_LONGER_TRUSTED), "{log}");

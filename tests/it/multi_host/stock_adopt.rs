@@ -125,7 +125,7 @@ fn two_clusters_with_one_token_are_adopted_separately() -> Result<()> {
     let variables = environment(&main)?;
     ensure!(variables.contains("LeaseCheckpoint=true"), "{variables}");
     ensure!(variables.contains("ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379"), "{variables}");
-    site.run("stop -f main.toml --agent")?;
+    site.run("stop -f main.toml --with-agent")?;
     assert_eq!(pids(&site.converged("events.toml")?), pids(&events));
     Ok(())
 }

@@ -77,7 +77,8 @@ fn soak_the_binary_is_stored_once_and_a_rebuild_is_promised_only_with_it() -> Re
     let digest = base::hex(&Sha256::digest(fs::read(oracle::server(Kind::Real35)?)?));
     ensure!(fs::read_to_string(home.join("binaries.sum"))?.contains(&digest));
 
-    let drill = ["backup", "verify", "--from=s3://one", "--key-file=offline.key", "--output=json"];
+    let drill =
+        ["backup", "verify", "--from=s3://one", "--offline-key=offline.key", "--output=json"];
     let drill = || {
         let output = hosts.run(&[&drill[..], &["--credentials-file", &file]].concat())?;
         serde_json::from_str::<Value>(&output.out).context(output.err)

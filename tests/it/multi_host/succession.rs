@@ -102,8 +102,8 @@ fn soak_last_host_of_three_continues_after_confirmation() -> Result<()> {
     let own = agent(15);
     let output = hosts.run(&["recover", "--yes", "--agent", &own])?;
     ensure!(output.code == 9 && output.err.contains("etcd-manager control recover"), "{output:?}");
-    let one = ["control", "recover", "--yes", "--agent", &own, "--confirm-lost", "10.0.34.16"];
-    let both = [&one[..], &["--confirm-lost", "10.0.34.17"]].concat();
+    let one = ["control", "recover", "--yes", "--agent", &own, "--lost", "10.0.34.16"];
+    let both = [&one[..], &["--lost", "10.0.34.17"]].concat();
     let output = hosts.run(&both)?;
     ensure!(
         output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST),
@@ -113,14 +113,14 @@ fn soak_last_host_of_three_continues_after_confirmation() -> Result<()> {
     hosts.network.cut(17)?;
     let output = hosts.run(&one)?;
     ensure!(output.code == 5 && output.out.contains("--lost 10.0.34.17"), "{output:?}");
-    let output = hosts.run(&[&one[..], &["--confirm-lost", "10.0.34.99"]].concat())?;
+    let output = hosts.run(&[&one[..], &["--lost", "10.0.34.99"]].concat())?;
     ensure!(output.code == 2, "{output:?}");
     let output = hosts.run(&both)?;
     note(&format!("{}{}", output.out, output.err));
     ensure!(output.code == 0, "{output:?}");
     let again = hosts.run(&both)?;
     ensure!(again.code == 0 && again.out.contains(phrases::agent::NOTHING_TO_RECOVER), "{again:?}");
-    let lost = ["--confirm-lost", "10.0.34.16", "--confirm-lost", "10.0.34.17"];
+    let lost = ["--lost", "10.0.34.16", "--lost", "10.0.34.17"];
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &own];
     let output = hosts.run(&[&recover[..], &lost].concat())?;
     note(&format!("{}{}", output.out, output.err));

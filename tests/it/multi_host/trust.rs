@@ -93,7 +93,7 @@ fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
 #[test]
 fn tls_to_a_plain_text_agent_gets_a_specific_error() -> Result<()> {
     let mut hosts = Hosts::plaintext(1, &flags(5000))?;
-    hosts.certify(&["init", "--spec", "cluster.toml"])?;
+    hosts.certify(&["init", "--file", "cluster.toml"])?;
     hosts.certify(&["issue", "ann", "--for", "operator"])?;
     hosts.shows = Some(hosts.person("ann"));
     let output = hosts.run(&STATUS)?;
@@ -113,7 +113,7 @@ fn changed_ca_bundle_restarts_stock_etcd_one_node_at_a_time() -> Result<()> {
     let hosts = Hosts::with_tls_of(oracle::server(Kind::Real34)?, 3, &flags(5000))?;
     hosts.apply()?;
     let mut last = pids(&hosts.await_converged(15)?);
-    let phases = [&["rotate", "trust"][..], &["rotate", "reissue", "--carried"]];
+    let phases = [&["rotate", "trust"][..], &["rotate", "reissue", "--distributed"]];
     for (phase, rolls) in phases.into_iter().zip([true, false]) {
         hosts.certify(phase)?;
         let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
@@ -126,7 +126,7 @@ fn changed_ca_bundle_restarts_stock_etcd_one_node_at_a_time() -> Result<()> {
         assert_eq!((changed, restarts >= expected), (expected, true), "{phase:?}: {}", output.out);
         last = now;
     }
-    hosts.certify(&["rotate", "drop", "--carried"])?;
+    hosts.certify(&["rotate", "drop", "--distributed"])?;
     hosts.apply()?;
     let status = hosts.await_converged(16)?;
     let members = status["members"].as_array().context("members")?;

@@ -25,7 +25,7 @@ use crate::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
-const KEY: [&str; 2] = ["--key-file", "backup.key"];
+const KEY: [&str; 2] = ["--offline-key", "backup.key"];
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata");
 
 /// The keys of the golden backup (revision 6) and after each revision of its deltas.
@@ -207,7 +207,7 @@ async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_up
     ensure_safety_eq!(keys_of(&copy, &[])?, "leased= writer=released");
     assert_eq!(leases_of(&copy, &[])?, [(9000, "leased".to_owned())].into());
 
-    run_released(&["stop", "--agent"])?;
+    run_released(&["stop", "--with-agent"])?;
     managed.ended(&["apply"], 0)?;
     let mut api = Api::lazy(&managed.urls()[0])?;
     let revision = api.put("writer", "today").await?;

@@ -254,7 +254,8 @@ fn operate(hosts: &Hosts, round: u32) -> Result<()> {
 /// The release rehearses a rebuild, before its own agents can replace the backup and the kit.
 fn released_drill(hosts: &Hosts, released: Build, off_host: &str) -> Result<()> {
     let revision = hosts.status_of(15)?["spec_revision"].take();
-    let drill = ["backup", "verify", "--from", off_host, "--key-file=offline.key", "--output=json"];
+    let drill =
+        ["backup", "verify", "--from", off_host, "--offline-key=offline.key", "--output=json"];
     wait::until_blocking(SOON, "the release reads the current rebuild kit", || {
         let output = hosts.run_of(released, &drill)?;
         let report: Value = serde_json::from_str(&output.out).context(output.err)?;

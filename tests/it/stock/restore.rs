@@ -187,7 +187,7 @@ fn soak_lost_data_is_restored_after_a_member_was_replaced() -> Result<()> {
 /// The first restore fails because a port is in use, which leaves the empty cluster running.
 fn restores_into_new_cluster(from: Kind, kind: Kind, count: usize) -> Result<()> {
     let (old, good) = backed_up(from, 1)?;
-    old.ended(&["stop", "--agent"], 0)?;
+    old.ended(&["stop", "--with-agent"], 0)?;
     let backups = old.root().join("backups").display().to_string();
     let new = Managed::new(count, &spec(kind, &backups)?)?;
     new.ended(&["restore", "--dry-run"], 0)?;
@@ -195,7 +195,7 @@ fn restores_into_new_cluster(from: Kind, kind: Kind, count: usize) -> Result<()>
     let taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
     new.ended(&[&RESTORE[..], &["--timeout", "1s"]].concat(), 1)?;
     // Stock etcd cannot resume a first start that is stopped just after it has created its WAL.
-    new.ended(&["stop", "--agent"], 0)?;
+    new.ended(&["stop", "--with-agent"], 0)?;
     drop(taken);
     new.ended(&["apply"], 0)?;
     let status = new.status()?;

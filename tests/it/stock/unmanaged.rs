@@ -247,9 +247,9 @@ async fn keys_return_from_a_backup_a_snapshot_and_an_export() -> Result<()> {
     ensure!(shell.json(0, "etcd-manager backup verify --from-snapshot s.db.gz")?["keys"] == 3);
     shell.run(1, "etcd-manager backup verify --from-snapshot cut.db")?;
     shell.run(2, "etcd-manager backup verify --from b")?;
-    shell.run(2, "etcd-manager restore --endpoints $URL --from b --key-file k --yes")?;
+    shell.run(2, "etcd-manager restore --endpoints $URL --from b --offline-key k --yes")?;
 
-    for source in ["--from b --key-file k", "--from-snapshot s.db.gz"] {
+    for source in ["--from b --offline-key k", "--from-snapshot s.db.gz"] {
         shell.run(0, &format!("etcdctl del /app/ --prefix; {UNDO} {source} --dry-run"))?;
         let said = shell.says(5, &format!("{UNDO} {source}"), "--confirm ")?;
         let command = phrases::restore::advised(&said)?.join(" ");
@@ -262,7 +262,7 @@ async fn keys_return_from_a_backup_a_snapshot_and_an_export() -> Result<()> {
     shell.says(5, &format!("{CREATE} --to mixed --state-dir lost"), "--no-encryption")?;
     shell.run(0, "diff -r b mixed")?;
     ensure!(shell.json(0, said.lines().last().context("a command")?)?["encrypted"] == false);
-    restore_export(&mut cluster, &shell, "--from b --key-file k", &expected)
+    restore_export(&mut cluster, &shell, "--from b --offline-key k", &expected)
 }
 
 /// Replaces every member's data with the commands that `backup export` prints.
@@ -370,8 +370,8 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
             shell.says(1, expired, phrases::backup::CLIENT_EXPIRED)
         })?;
 
-        let store = format!("s3://backups/{kind:?} --credentials-file s3.env --key-file k");
-        let create = format!("{CREATE} --to {store} --keep-last 1");
+        let store = format!("s3://backups/{kind:?} --credentials-file s3.env");
+        let create = format!("{CREATE} --to {store} --key-file k --keep-last 1");
         let first = shell.json(0, &create)?;
         shell.run(
             0,
@@ -384,15 +384,25 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
         );
         shell.run(0, "sed s/open-sesame/wrong/ s3.env >wrong.env")?;
         shell.run(1, &create.replace("s3.env", "wrong.env"))?;
-        let drill =
-            shell.json(0, &format!("etcd-manager backup verify --from {store} --max-age 1h"))?;
+        let drill = shell.json(
+            0,
+            &format!("etcd-manager backup verify --from {store} --offline-key k --max-age 1h"),
+        )?;
         ensure!(drill["restored"]["backup"] == second["id"], "{drill}");
         let scratch = shell.home.path().join(".local/state/etcd-manager/writer-etcd/scratch");
         ensure!(fs::read_dir(scratch)?.count() == 0, "plain text was left behind");
 
-        shell.run(0, &format!("etcdctl del /app/ --prefix; {UNDO} --from {store} --yes"))?;
+        shell.run(
+            0,
+            &format!("etcdctl del /app/ --prefix; {UNDO} --from {store} --offline-key k --yes"),
+        )?;
         ensure_safety_eq!(shell.run(0, READ)?, expected);
-        restore_export(&mut cluster, &shell, &format!("--from {store}"), &expected)?;
+        restore_export(
+            &mut cluster,
+            &shell,
+            &format!("--from {store} --offline-key k"),
+            &expected,
+        )?;
     }
     Ok(())
 }
@@ -410,7 +420,7 @@ async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build()
     let checksums = || shell.run(0, "cksum endpoints/*/*-e1-*");
     let before = checksums()?;
 
-    let from = "--from endpoints --key-file backup.key";
+    let from = "--from endpoints --offline-key backup.key";
     shell.run(0, &format!("etcd-manager restore --endpoints $URL --prefix second {from} --yes"))?;
     ensure_safety_eq!(shell.run(0, "etcdctl get '' --prefix")?, "second\nvalue\n");
 
@@ -419,7 +429,7 @@ async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build()
     // The golden backups are of another cluster, which only their writer would notice.
     let mut last = shell.json(1, &format!("etcd-manager {create}"))?;
     ensure!(last["starts_epoch"] == true, "{last}");
-    shell.run(0, &format!(r#""$RELEASED" backup verify {from}"#))?;
+    shell.run(0, r#""$RELEASED" backup verify --from endpoints --key-file backup.key"#)?;
     for program in [r#""$RELEASED""#, "etcd-manager"] {
         let next = shell.json(0, &format!("{program} {create}"))?;
         ensure!(next["pruned"] == json!([last["id"]]), "{program}: {next}");

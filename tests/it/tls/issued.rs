@@ -51,14 +51,14 @@ fn nothing_starts_before_the_certificates_are_good() -> Result<()> {
     let managed = Managed::new(1, MANAGED)?;
     let output = managed.run(&["apply"])?;
     ensure!(output.code == 5 && output.err.contains("hosts/127.0.0.1/server.pem"), "{output:?}");
-    done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
+    done(&managed, &["pki", "init", "--file", "cluster.toml"])?;
     let host = managed.root().join("pki/hosts/127.0.0.1");
     std::fs::copy(host.join("agent-key.pem"), host.join("server-key.pem"))?;
     let output = managed.run(&["apply"])?;
     ensure!(output.code == 5 && output.err.contains("server-key.pem"), "{output:?}");
-    let output = managed.run(&["pki", "show", "--spec", "cluster.toml"])?;
+    let output = managed.run(&["pki", "show", "--file", "cluster.toml"])?;
     ensure!(output.code == 1 && output.out.contains(phrases::access::UNUSABLE), "{output:?}");
-    done(&managed, &["pki", "issue", "127.0.0.1", "--renew", "--spec", "cluster.toml"])?;
+    done(&managed, &["pki", "issue", "127.0.0.1", "--renew", "--file", "cluster.toml"])?;
     done(&managed, &["apply"])?;
     Ok(())
 }
@@ -66,7 +66,7 @@ fn nothing_starts_before_the_certificates_are_good() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     let managed = Managed::new(3, MANAGED)?;
-    done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
+    done(&managed, &["pki", "init", "--file", "cluster.toml"])?;
     for name in ["writer", "old"] {
         done(&managed, &["pki", "issue", name, "--for", "client"])?;
     }
@@ -99,15 +99,15 @@ async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     let shared = (Arc::clone(&stop), Arc::clone(&written));
     let writing = tokio::spawn(write_on(urls, bundle, Arc::clone(&shown), shared));
     more(&written).await?;
-    let early = managed.run(&["pki", "rotate", "reissue", "--carried"])?;
+    let early = managed.run(&["pki", "rotate", "reissue", "--distributed"])?;
     ensure!(early.code == 5 && early.err.contains("rotate trust"), "{early:?}");
     done(&managed, &["pki", "rotate", "trust"])?;
     more(&written).await?;
-    done(&managed, &["pki", "rotate", "reissue", "--carried"])?;
+    done(&managed, &["pki", "rotate", "reissue", "--distributed"])?;
     more(&written).await?;
     *shown.lock() = copy("second")?;
     more(&written).await?;
-    done(&managed, &["pki", "rotate", "drop", "--carried"])?;
+    done(&managed, &["pki", "rotate", "drop", "--distributed"])?;
     more(&written).await?;
     stop.store(true, Ordering::Relaxed);
     writing.await??;
@@ -133,7 +133,7 @@ async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
 fn stock_etcd_runs_with_managed_certificates() -> Result<()> {
     let binary = oracle::tool(Version::V35, "etcd")?;
     let managed = Managed::new(1, &format!("[defaults]\nbinary = {binary:?}\n\n{MANAGED}"))?;
-    done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
+    done(&managed, &["pki", "init", "--file", "cluster.toml"])?;
     done(&managed, &["pki", "issue", "user", "--for", "client"])?;
     done(&managed, &["apply"])?;
     let output = etcdctl(&managed, "user", &["put", "k", "v"])?;
@@ -149,7 +149,7 @@ fn members_of_3_4_are_not_upgraded_one_by_one_while_certificates_name_users() ->
         Ok(format!("[defaults]\nbinary = {binary:?}\n\n{MANAGED}"))
     };
     let managed = Managed::new(3, &spec(Version::V34)?)?;
-    done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
+    done(&managed, &["pki", "init", "--file", "cluster.toml"])?;
     done(&managed, &["pki", "issue", "root", "--for", "client"])?;
     done(&managed, &["apply"])?;
     let user = ["user", "add", "root", "--no-password"];

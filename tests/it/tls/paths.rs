@@ -51,7 +51,7 @@ fn the_offline_phases_replace_a_local_issuer() -> Result<()> {
     let issuer = || authority::inspect(&managed.root().join("pki/hosts/127.0.0.1/issuer.pem"));
     let before = issuer()?.remove(0);
     for phase in ["trust", "reissue", "drop"] {
-        managed.ended(&["pki", "rotate", phase, "--carried"], 0)?;
+        managed.ended(&["pki", "rotate", phase, "--distributed"], 0)?;
     }
     let after = issuer()?.remove(0);
     ensure!(after.issuer != before.issuer && after.serial != before.serial, "{after:?}");

@@ -197,8 +197,8 @@ fn rotates(kind: Kind) -> Result<()> {
     let mut hosts = cluster(kind, 3, &renewing("1m"))?;
     let (before, issuer) = (pids(&hosts.status_of(15)?), chain(&hosts, 17)?.remove(1));
     let old = copied(&hosts, &hosts.person("app"), "old-app")?;
-    // `--carried` cannot confirm files that do not exist yet.
-    exits(&hosts, &["pki", "rotate", "--carried"], 6)?;
+    // `--distributed` cannot confirm files that do not exist yet.
+    exits(&hosts, &["pki", "rotate", "--distributed"], 6)?;
     exits(&hosts, &ROTATE, 6)?;
     let new = copied(&hosts, &hosts.person("app"), "new-app")?;
     for dir in [&old, &new] {
@@ -206,13 +206,13 @@ fn rotates(kind: Kind) -> Result<()> {
     }
     if kind != Kind::Ours {
         hosts.kill_agent(16);
-        exits(&hosts, &["pki", "rotate", "--carried"], 4)?;
+        exits(&hosts, &["pki", "rotate", "--distributed"], 4)?;
         ensure!(chain(&hosts, 17)?[1] == issuer, "the rotation passed an unconfirmed host");
         hosts.start_agent(16)?;
         hosts.await_converged(16)?;
     }
     let load = Handshakes::start(&hosts, &new);
-    exits(&hosts, &["pki", "rotate", "--carried"], 0)?;
+    exits(&hosts, &["pki", "rotate", "--distributed"], 0)?;
     let failures = load.finish()?;
     let status = hosts.await_converged(15)?;
     let kept = pids(&status).iter().filter(|pid| before.contains(pid)).count();
@@ -249,7 +249,7 @@ fn soak_a_rotation_gives_hosts_with_offline_certificates_their_issuers() -> Resu
     hosts.apply()?;
     ensure!(!certificate_warnings(&hosts.await_converged(15)?).is_empty(), "no issuer, no warning");
     exits(&hosts, &ROTATE, 6)?;
-    exits(&hosts, &["pki", "rotate", "--carried"], 0)?;
+    exits(&hosts, &["pki", "rotate", "--distributed"], 0)?;
     let status = hosts.await_converged(15)?;
     ensure!(certificate_warnings(&status).is_empty(), "{status:#}");
     ensure!(chain(&hosts, 16)?[0].lifetime() == Duration::from_secs(3600));

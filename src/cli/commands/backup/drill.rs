@@ -15,7 +15,7 @@ use ops::{
 
 use crate::ui::Ui;
 
-const AGENT_ONLY: [&str; 3] = ["id", "backup", "agent"];
+const AGENT_ONLY: [&str; 2] = ["id", "agent"];
 
 #[derive(Debug, Args)]
 pub(crate) struct DrillArgs {
@@ -23,7 +23,7 @@ pub(crate) struct DrillArgs {
     #[arg(long, value_name = "DIR|URL", conflicts_with_all = AGENT_ONLY)]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key, or the key of `backup create --endpoints`
-    #[arg(long = "offline-key", alias = "key-file", value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
+    #[arg(long = "offline-key", value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
     key_file: Option<PathBuf>,
     /// With --from: the object store's credentials; read access is enough
     #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
@@ -36,7 +36,7 @@ pub(crate) struct DrillArgs {
     #[arg(long, value_name = "BACKUP", requires = "from", conflicts_with_all = AGENT_ONLY, conflicts_with = "from_snapshot")]
     accept_loss: Option<backup::BackupId>,
     /// Check a file from `etcdctl snapshot save` and restore it as a test; needs no cluster
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["id", "backup", "agent", "from", "key_file", "credentials_file", "max_age"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["id", "agent", "from", "key_file", "credentials_file", "max_age"])]
     pub(super) from_snapshot: Option<PathBuf>,
 }
 

@@ -159,7 +159,7 @@ fn the_manager_supplies_endpoints_certificates_and_the_password() -> Result<()> 
     let managed = Managed::new(1, &format!("[tls]\nmode = \"managed\"\n{auth}"))?;
     let shell = Shell::new(&program(), "unix:stale")?.with("ROOT", managed.root());
     shell.check(r#"umask 077; echo 'sec ret' >"$ROOT/password""#)?;
-    managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
+    managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
     managed.ended(&["apply"], 0)?;
     shell.check(
         r#"cd "$ROOT"; export ETCDCTL_CACERT=/no/such/file HOME=$ROOT

@@ -41,7 +41,7 @@ impl Hosts {
         let hosts = &mut self;
         hosts.agents_have = AgentsHave::Tls;
         hosts.write_managed_spec(extra)?;
-        hosts.certify(&["init", "--spec", "cluster.toml"])?;
+        hosts.certify(&["init", "--file", "cluster.toml"])?;
         hosts.certify(&["issue", "ann", "--for", "operator"])?;
         hosts.certify(&["issue", "bob", "--for", "reader"])?;
         hosts.shows = Some(hosts.person("ann"));

@@ -33,9 +33,10 @@ fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
         ensure!(list(&managed)?[0]["reaches_revision"] == 7 && kit.exists());
         anyhow::Ok(())
     })?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     let drill = |options: &[&str], code, problems: &[&str]| -> Result<Value> {
-        let command = ["backup", "verify", "--output", "json", "--from", "backups", "--key-file"];
+        let command =
+            ["backup", "verify", "--output", "json", "--from", "backups", "--offline-key"];
         let said = managed.run(&[&command, options].concat())?;
         let report: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
         let found = report["problems"].as_array().context("problems")?;
@@ -83,7 +84,7 @@ fn a_backup_that_the_user_may_not_read_is_not_taken_for_a_damaged_one() -> Resul
     put(&managed, 0..3)?;
     managed.ended(&["backup", "create"], 0)?;
     let latest = verified_with(&managed, 3)?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     let manifest = format!("{}.json", latest["id"].as_str().context("an ID")?);
     let dir = Path::new(latest["folder"].as_str().context("a directory")?);
     fs::set_permissions(dir.join(&manifest), fs::Permissions::from_mode(0o000))?;
@@ -92,7 +93,7 @@ fn a_backup_that_the_user_may_not_read_is_not_taken_for_a_damaged_one() -> Resul
     let limit = if nix::unistd::geteuid().is_root() { "--bounding-set=-all" } else { "--nnp" };
     for verb in ["list", "verify"] {
         let command = [limit, "--inh-caps=-all", &manager, "backup", verb];
-        let command = [&command[..], &["--from", "backups", "--key-file", "own.key"]].concat();
+        let command = [&command[..], &["--from", "backups", "--offline-key", "own.key"]].concat();
         let said = managed.run_program("setpriv".as_ref(), &command, &[])?;
         let text = said.out + &said.err;
         ensure!(said.code == 1 && text.contains(&manifest), "{text}");

@@ -29,7 +29,7 @@ fn a_new_cluster_reuses_nothing_of_a_lost_one_that_was_restored_r9() -> Result<(
     put(&managed, 2..4)?;
     managed.ended(&["backup", "create"], 0)?;
     let lost = identity(&managed)?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     fs::remove_dir_all(managed.root().join("data"))?;
 
     managed.ended(&restore, 0)?;

@@ -50,7 +50,7 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
          include-ca = true\ndelta-every = '1s'\n"
     );
     managed.write_spec(&spec)?;
-    managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
+    managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
     // With `renew`, the workstation needs its own copy of the hosts' secrets.
     for file in [managed.root().join("hosts.key"), credentials.into()] {
         let copy = managed.root().join("pki/host-files").join(file.strip_prefix("/")?);
@@ -62,7 +62,7 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
     managed.ended(&["apply"], 0)?;
     status_has(&managed, REBUILD, r#""ready":true"#)?;
 
-    let drill = |key| ["backup", "verify", "--from", "backups", "--key-file", key];
+    let drill = |key| ["backup", "verify", "--from", "backups", "--offline-key", key];
     let await_drill = || {
         wait::until_blocking(SOON, "the drill passes", || managed.ended(&drill("offline.key"), 0))
     };

@@ -92,7 +92,7 @@ fn failed_restore() -> Result<(Managed, Managed)> {
     old.ended(&["apply"], 0)?;
     put(&old, 0..20)?;
     old.ended(&["backup", "create"], 0)?;
-    old.ended(&["stop", "--agent"], 0)?;
+    old.ended(&["stop", "--with-agent"], 0)?;
     let to = old.root().join("backups").display().to_string();
     let new = Managed::new(1, &format!("[backup]\nto = \"{to}\"\n"))?;
     let (_, peer) = new.ports.first().context("a node")?;
@@ -106,7 +106,7 @@ fn failed_restore() -> Result<(Managed, Managed)> {
 #[tokio::test]
 async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()> {
     let (_old, new) = failed_restore()?;
-    new.ended(&["stop", "--agent"], 0)?;
+    new.ended(&["stop", "--with-agent"], 0)?;
     let printed = new.ended(&["apply"], 0)?;
     ensure!(printed.contains(phrases::restore::SERVES_NO_KEYS), "{printed}");
     let status = new.status()?;
@@ -175,7 +175,7 @@ fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
         ensure!(last["reaches_revision"] == 21, "{last:#}");
         anyhow::Ok(())
     })?;
-    old.ended(&["stop", "--agent"], 0)?;
+    old.ended(&["stop", "--with-agent"], 0)?;
     let from = old.root().join("backups").display().to_string();
     let restore = ["restore", "--from", &from, "--confirm", "it"];
     let new = Managed::new(1, "")?;
@@ -228,7 +228,7 @@ fn a_first_apply_does_not_pass_over_the_backups_of_an_earlier_cluster() -> Resul
     put(&old, 0..3)?;
     old.ended(&["backup", "create"], 0)?;
     ensure!(!old.ended(&["plan"], 0)?.contains(phrases::backup::EARLIER_CLUSTER));
-    old.ended(&["stop", "--agent"], 0)?;
+    old.ended(&["stop", "--with-agent"], 0)?;
     let shared = format!("[backup]\nto = \"{}\"\n", old.root().join("backups").display());
     let new = Managed::new(1, &shared)?;
     let advice = |output: &str| {

@@ -113,7 +113,7 @@ fn the_loss_or_damage_of_the_only_copy_is_reported_with_its_revisions() -> Resul
     dir.objects().delete(&key)?;
     managed.run(&["doctor"])?;
     is_reported("revisions 3 to 4", "is missing")?;
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     managed.ended(&["apply"], 0)?;
     is_reported("revisions 3 to 4", "is missing")?;
 
@@ -149,7 +149,7 @@ fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
 
     new.environment.extend(s3.variables(SECRET));
     let restore =
-        ["restore", "--from", "s3://one/etcd", "--confirm", "it", "--key-file", "safe.key"];
+        ["restore", "--from", "s3://one/etcd", "--confirm", "it", "--offline-key", "safe.key"];
     let output = new.ended(&restore[..5], 2)?;
     ensure!(output.contains(&safe) && output.contains("--offline-key"), "{output}");
     s3.fail("flip")?;

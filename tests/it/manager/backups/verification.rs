@@ -98,7 +98,7 @@ fn backups_marked_as_damaged_without_evidence_are_verified_again() -> Result<()>
         put(&managed, number..number + 1)?;
         managed.ended(&["backup", "create"], 0)?;
     }
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     let faults = [(1, "its hash of the keys is 1"), (2, "the copy does not serve: its node ended")];
     let with_keys = |keys: u64| -> Result<_> {
         list(&managed)?.into_iter().find(|it| it["keys"] == keys).context("a backup")

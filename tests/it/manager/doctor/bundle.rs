@@ -47,7 +47,7 @@ fn holds_no_secret(binary: &str, logs_requests: bool) -> Result<()> {
 
     for (archive, has_agent) in [("running.tar.gz", true), ("stopped.tar.gz", false)] {
         if !has_agent {
-            managed.ended(&["stop", "--agent"], 0)?;
+            managed.ended(&["stop", "--with-agent"], 0)?;
         }
         managed.ended(&["support-bundle", archive], 0)?;
         let path = managed.root().join(archive);

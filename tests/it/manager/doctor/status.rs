@@ -63,7 +63,7 @@ fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result
     fs::rename(dir, managed.root().join("lost"))?;
     let text = managed.ended(&["status"], 0)?;
     ensure!(!text.contains("etcd-manager start"), "{text}");
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     let without_agent = managed.ended(&["status"], 4)?;
     ensure!(without_agent.contains("etcd-manager apply"), "{without_agent}");
     managed.ended(&next_command(&text)?, 0)?;
@@ -77,7 +77,7 @@ fn before_the_first_apply_status_advises_apply() -> Result<()> {
     // `start` is refused, but its agent leaves a state directory.
     managed.ended(&["start"], 5)?;
     assert_eq!(next_command(&managed.ended(&["status"], 0)?)?, ["apply"]);
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     let text = managed.ended(&["status"], 4)?;
     ensure!(text.contains("etcd-manager apply") && !text.contains("etcd-manager start"), "{text}");
     Ok(())

@@ -176,7 +176,7 @@ fn agent_keeps_running_if_it_cannot_log() -> Result<()> {
         all_vote(&managed, 1)
     })?;
     ensure!(agent.try_wait()?.is_none(), "it is the same agent");
-    managed.ended(&["stop", "--agent"], 0)?;
+    managed.ended(&["stop", "--with-agent"], 0)?;
     ensure!(agent.wait()?.success());
     Ok(())
 }

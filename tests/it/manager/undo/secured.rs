@@ -24,7 +24,7 @@ fn restores_with(kind: Kind, security: &str) -> Result<()> {
     disk::replace(&RealDisk, &managed.root().join("password"), b"secret")?;
     run(&managed, "backup keygen key", 0)?;
     if security.contains("[tls]") {
-        run(&managed, "pki init --spec cluster.toml", 0)?;
+        run(&managed, "pki init --file cluster.toml", 0)?;
     }
     run(&managed, "apply", 0)?;
     await_recording(&managed)?;
@@ -46,9 +46,9 @@ fn restores_with(kind: Kind, security: &str) -> Result<()> {
 
     run(&managed, "backup keygen wrong", 0)?;
     let refused =
-        run(&managed, "restore --prefix /my --revision 3 --key-file wrong --confirm it", 2)?;
+        run(&managed, "restore --prefix /my --revision 3 --offline-key wrong --confirm it", 2)?;
     ensure!(refused.contains(phrases::backup::ENCRYPTED), "{refused}");
-    let diff = json_lines(&managed, "backup diff --from backups --key-file key", 0)?;
+    let diff = json_lines(&managed, "backup diff --from backups --offline-key key", 0)?;
     let command = &first(&diff, "deletion")?["command"];
     assert_eq!(
         command,

@@ -24,7 +24,7 @@ pub(super) const NO_BALLAST: &str = "sed -i 's/^auto = true/&\\nballast = 0/' cl
 fn await_stored_ca(site: &Site) -> Result<()> {
     let script = format!(
         "from={NAS} && rm -rf new && mkdir new && cd new && \
-         HOME=$PWD etcd-manager init prod 10.0.34.15 --from $from --key-file ../offline.key --yes && \
+         HOME=$PWD etcd-manager init prod 10.0.34.15 --from $from --offline-key ../offline.key --yes && \
          diff -r -x issued.json pki/ca ../pki/ca && diff -r pki/host-files ../pki/host-files"
     );
     wait::until_blocking(SOON, "the backups have the current CA", || {
@@ -48,7 +48,7 @@ fn init_writes_nothing_for_bad_backup_options_and_keeps_its_keys() -> Result<()>
         init(2, options)?;
         ensure!(fs::read_dir(site.root.join("work"))?.next().is_none(), "{options} wrote files");
     }
-    let typed = init(2, "--from /mnt/nas --key-file AGE-SECRET-KEY-1EXAMPLE")?;
+    let typed = init(2, "--from /mnt/nas --offline-key AGE-SECRET-KEY-1EXAMPLE")?;
     ensure!(!typed.err.contains("EXAMPLE"), "{typed:?}");
     let piped = "echo | etcd-manager init prod 10.0.34.15 --backup-to s3://bucket --credentials-file /dev/stdin";
     ensure!(site.expect(2, OPERATOR, piped)?.err.contains("pipe"));
@@ -188,7 +188,10 @@ fn soak_a_running_cluster_opts_in_without_ssh() -> Result<()> {
     site.expect(0, 15, "cp -p pki/host-files/etc/etcd-manager/* /etc/etcd-manager")?;
     let on_host = run(1, "etcd-manager backup setup /var/backups/etcd")?;
     ensure!(on_host.err.contains(phrases::backup::MOUNT_STORAGE), "{on_host:?}");
-    run(0, &format!("{setup} && etcd-manager backup verify --from {NAS} --key-file offline.key"))?;
+    run(
+        0,
+        &format!("{setup} && etcd-manager backup verify --from {NAS} --offline-key offline.key"),
+    )?;
     run(0, &format!("cp cluster.toml before && {setup} && cmp before cluster.toml"))?;
     await_stored_ca(&site)
 }
@@ -217,7 +220,7 @@ fn soak_secrets_work_as_people_store_them() -> Result<()> {
     run(&format!("cp {ca} ca.pem && tr '\\n' ' ' <offline.key >pasted"))?;
     let recover = format!(
         "rm -rf new && mkdir new && cd new && \
-         HOME=$PWD {manager} init prod 10.0.34.15 --from {store} ../aws --key-file ../pasted --yes && \
+         HOME=$PWD {manager} init prod 10.0.34.15 --from {store} ../aws --offline-key ../pasted --yes && \
          diff -r pki/host-files ../pki/host-files"
     );
     wait::until_blocking(SOON, "the backups have the hosts' files", || run(&recover).map(drop))?;

@@ -21,7 +21,7 @@ fn git_adds_only_the_spec_and_doctor_finds_a_tracked_key() -> Result<()> {
     run("etcd-manager backup keygen 'spare [1]'")?;
     run("git init -q && cp offline.key copy.key && touch s3.env")?;
     run(
-        "! etcd-manager backup verify --from $PWD/none --key-file copy.key --credentials-file s3.env",
+        "! etcd-manager backup verify --from $PWD/none --offline-key copy.key --credentials-file s3.env",
     )?;
     run(
         "echo hush >login && ! etcd-manager status --endpoints http://127.0.0.1:1 --user u --password-file login",
@@ -131,7 +131,7 @@ fn soak_a_colleague_works_with_the_offline_key_until_the_keys_are_replaced() -> 
         site.expect(0, host, "tee -a /etc/etcd-manager/*.key <hosts.key")?;
     }
     run(0, &format!("tee -a pki/host-files/etc/etcd-manager/*.key <hosts.key && {APPLY}"))?;
-    let verify = format!("etcd-manager backup verify --from {NAS} --key-file");
+    let verify = format!("etcd-manager backup verify --from {NAS} --offline-key");
     run(0, &format!("etcd-manager backup create && {verify} new.key && ! {verify} offline.key"))?;
     run(5, "etcd-manager pki show --offline-key offline.key")?;
     ann(0, "! etcd-manager status").map(drop)

@@ -128,7 +128,7 @@ fn soak_kubernetes_returns_from_a_locked_bucket_and_a_key() -> Result<()> {
     ensure_safety!(user.contains("system:serviceaccount:shop:app"), "{user}");
     run(&back_up)?;
     let from =
-        "--from s3://acme-backups/kubeadm --credentials-file store.env --key-file backup.key";
+        "--from s3://acme-backups/kubeadm --credentials-file store.env --offline-key backup.key";
     let commands = run(&format!(
         "etcd-manager backup verify {from}; etcd-manager backup export new.db {from}"
     ))?;

@@ -97,7 +97,7 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     let own = agent(17);
     let declined = at_terminal(&hosts, &["recover", "--lost", "n1,n2", "--agent", &own], "no")?;
     ensure!(declined.code == 5, "{declined:?}");
-    let output = expect("control recover --confirm-lost 10.0.34.15 10.0.34.16 --yes", 0)?;
+    let output = expect("control recover --lost 10.0.34.15 10.0.34.16 --yes", 0)?;
     ensure!(
         output.err.contains(phrases::agent::STARTING_GROUP),
         "nothing changed before: {output:?}"

@@ -109,7 +109,7 @@ matrix! {
 #[tokio::test(flavor = "multi_thread")]
 async fn soak_a_source_with_tls_is_read_with_a_client_certificate() -> Result<()> {
     let source = target_of(Kind::Real34, 1, "[tls]\nmode = \"managed\"\n")?;
-    source.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
+    source.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
     source.ended(&["apply"], 0)?;
     let shell = |lines: &str| {
         let (root, manager) = (source.root().display(), oracle::manager());

@@ -237,7 +237,7 @@ async fn soak_a_new_cluster_rejects_the_tokens_of_a_restored_source() -> Result<
     old.ended(&["backup", "create"], 0)?;
     let login = AuthenticateRequest { name: "root".into(), password: "secret".into() };
     let token = api.auth.authenticate(login).await?.into_inner().token;
-    old.ended(&["stop", "--agent"], 0)?;
+    old.ended(&["stop", "--with-agent"], 0)?;
 
     let backups = old.root().join("backups");
     let new = format!("{binary}{AUTH}[backup]\nto = \"{}\"\n", backups.display());

@@ -23,7 +23,7 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     let mut cluster = Cluster::start(Kind::Real34, 1, &[]).await?;
     let shell = Shell::new(&cluster)?;
     shell.run(0, &format!("{FILL}; etcd-manager backup keygen k >public; echo sesame >token"))?;
-    let (expected, verify) = (shell.run(0, READ)?, format!("{VERIFY} --key-file k"));
+    let (expected, verify) = (shell.run(0, READ)?, format!("{VERIFY} --offline-key k"));
     shell.run(2, &format!("{CREATE} --to b --include token"))?;
     let job = format!(
         "rm -rf .local; {CREATE} --to b --job hourly --keep-last 1 --recipient $(<public) --include token"
@@ -40,8 +40,8 @@ async fn a_job_without_state_or_private_key_prunes_keeps_files_and_detects_loss(
     shell.run(0, &job)?;
     let earlier = format!("--id {}", good["id"].as_str().context("id")?);
     shell.says(1, &verify, &earlier)?;
-    shell.says(5, &format!("{UNDO} --from b --key-file k"), &format!("{earlier}\n"))?;
-    let source = format!("--from b --key-file k {earlier}");
+    shell.says(5, &format!("{UNDO} --from b --offline-key k"), &format!("{earlier}\n"))?;
+    let source = format!("--from b --offline-key k {earlier}");
     let plan =
         format!("{UNDO}a --prefix /app/c {source} --keys --dry-run 2>/dev/null | grep ^create");
     ensure_safety_eq!(shell.run(0, &plan)?, "create        /app/c\n");
