@@ -120,7 +120,8 @@ pub async fn agent_for(
     }
     match (spec::load_despite_errors(file), &agent_options.agent) {
         (Err(_), Some(address)) => {
-            Box::pin(address::named_agent(address, None, agent_options)).await
+            let agent = Box::pin(address::named_agent(address, None, agent_options)).await?;
+            old_agent::supported(agent).await
         }
         (spec, _) => require_agent(&spec?, agent_options).await,
     }
@@ -147,14 +148,17 @@ pub async fn agent_at(
         Some(file) => on_socket(file.state_dir.join(SOCKET)).await,
         None => None,
     };
-    if let Some(link) = packaged.as_ref().filter(|link| link.host == host) {
-        return Ok(link.agent.clone());
-    }
-    // Each loopback address of this machine may have its own agent.
-    let address = address::completed(host, port, &agent_options.tls);
-    let dialled =
-        Box::pin(address::by_address(Target { host, address: &address }, &agent_options.tls));
-    dialled.await.or_else(|reason| packaged.ok_or(reason)).map(|link| link.agent)
+    let link = match packaged {
+        Some(link) if link.host == host => link,
+        // Each loopback address of this machine may have its own agent.
+        packaged => {
+            let address = address::completed(host, port, &agent_options.tls);
+            let target = Target { host, address: &address };
+            let dialled = Box::pin(address::by_address(target, &agent_options.tls)).await;
+            dialled.or_else(|reason| packaged.ok_or(reason))?
+        }
+    };
+    old_agent::supported(link.agent).await.map_err(|failure| failure.text)
 }
 
 /// Connects to the agent with this state directory. Also returns its host, which is empty for an
@@ -268,7 +272,7 @@ pub(crate) async fn running_agent_here(
     let (tls, sockets) = (credentials(spec, agent_options)?, by_spec::sockets(spec));
     for socket in sockets.clone() {
         if let Some(link) = on_socket(socket).await {
-            return Ok(link.agent);
+            return old_agent::supported(link.agent).await;
         }
     }
     let is_alone = remote_hosts(spec).is_empty();
@@ -278,7 +282,7 @@ pub(crate) async fn running_agent_here(
             && let Ok(link) = dial(Target { host: &host, address: &address }, &tls).await
             && (!is_alone || link.host == host)
         {
-            return Ok(link.agent);
+            return old_agent::supported(link.agent).await;
         }
     }
     let text = if is_alone {

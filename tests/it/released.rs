@@ -2,6 +2,7 @@
 //! after the same calls.
 
 mod backups;
+mod full_stop;
 mod interfaces;
 mod node_rollback;
 mod round_trip;

@@ -13,6 +13,7 @@ use super::{
     address::{context_of, credentials, named_agent, shares_a_host, verified},
     choose::{AgentMembership, HeldSpec},
     dial::{is_unknown_issuer, on_socket, socket_denial},
+    old_agent,
     probe::{Candidate, Probed, Route, probe},
     ssh_user, this_host,
 };
@@ -62,6 +63,14 @@ pub(super) async fn search(
     if let Some(agent) = crate::simulation::ask(|it| it.agent()) {
         return Ok(agent.ok_or_else(|| Failure::new(NO_AGENT, "no agent answers"))?);
     }
+    Ok(old_agent::supported(Box::pin(select(spec, agent_options, prefer)).await?).await?)
+}
+
+async fn select(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+    prefer: Prefer,
+) -> Result<AgentClient<Channel>, Missed> {
     if let Some(address) = &agent_options.agent {
         return Ok(named_agent(address, Some(spec), agent_options).await?);
     }

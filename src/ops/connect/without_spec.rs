@@ -11,6 +11,7 @@ use super::{
     address::{given_or, named_agent, unreachable_socket, verified},
     choose::{self, HeldSpec},
     dial::on_socket,
+    old_agent,
     probe::{Candidate, Probed, Route, held_by, probe},
     this_host,
 };
@@ -40,6 +41,11 @@ pub(super) struct Reached {
 
 /// Returns `None` if nothing identifies a cluster, and an error if its agents do not answer.
 pub(super) async fn search(agent_options: &AgentOptions) -> Result<Option<Reached>, Failure> {
+    let Some(reached) = Box::pin(select(agent_options)).await? else { return Ok(None) };
+    Ok(Some(Reached { agent: old_agent::supported(reached.agent).await?, ..reached }))
+}
+
+async fn select(agent_options: &AgentOptions) -> Result<Option<Reached>, Failure> {
     let tls = &agent_options.tls;
     if let Some(address) = &agent_options.agent {
         let agent = named_agent(address, None, agent_options).await?;

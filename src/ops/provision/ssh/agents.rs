@@ -42,7 +42,7 @@ impl<'a> Agents<'a> {
             .map_err(|failure| failure.text)
     }
 
-    /// The entry version needed to read the host's control log. Older agents do not report it.
+    /// The entry version needed to read the host's control log.
     pub(super) async fn log_version(&self, host: &str) -> Option<u32> {
         let hello = self.dial(host).await.ok()?.hello(HelloRequest {}).await.ok()?;
         hello.metadata().get(agent::LOG_VERSION)?.to_str().ok()?.parse().ok()

@@ -133,7 +133,7 @@ pub(super) fn work(
 pub(super) fn too_old(reads: u32, log: Option<u32>, spec: u32) -> Option<&'static str> {
     if log > Some(reads) {
         return Some(
-            "the programs to install cannot read the cluster's records, because it has used a newer feature (docs/guarantees/earlier-builds.md). `init` sets some: `fit-disk` needs 1.2, and `restart-hung-after` and `compact-percent` need 1.1. Removing a feature does not help. Keep the installed programs, or pass `--programs DIR` with a newer build",
+            "the programs to install cannot read the cluster's records, because it has used a newer feature (docs/guarantees/earlier-builds.md). Removing a feature does not help. Keep the installed programs, or pass `--programs DIR` with a newer build",
         );
     }
     (spec > reads).then_some(
@@ -155,7 +155,7 @@ mod tests {
         AgentState::{New, Running, Stopped},
         *,
     };
-    use crate::provision::ssh::{probe::ProbeResponse, programs::Glibc, survey::Installed};
+    use crate::provision::ssh::{programs::Glibc, survey::Installed};
 
     fn running(version: &str) -> Survey {
         let (manager, node, version) = ("m".to_owned(), "n".to_owned(), version.to_owned());
@@ -194,14 +194,9 @@ mod tests {
 
     #[test]
     fn programs_must_read_the_log_and_the_spec() {
-        for (answer, newest) in
-            [("{}", 14), (r#"{"uninstalled": null}"#, 17), (r#"{"entry_version": 18}"#, 18)]
-        {
-            let reads = ProbeResponse::parse(answer.as_bytes()).unwrap().entry_version;
-            assert_eq!(too_old(reads, Some(newest), newest), None);
-            assert!(too_old(reads, Some(newest + 1), 1).is_some());
-            assert!(too_old(reads, None, newest + 1).is_some());
-        }
+        assert_eq!(too_old(20, Some(20), 20), None);
+        assert!(too_old(20, Some(21), 1).is_some());
+        assert!(too_old(20, None, 21).is_some());
     }
 
     #[test]

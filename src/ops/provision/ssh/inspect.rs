@@ -20,7 +20,11 @@ use super::{
     survey::{Survey, survey},
     transfer::Transfer,
 };
-use crate::{connect::tunnel, environment::Environment, provision::enrol::tokens};
+use crate::{
+    connect::{old_agent, tunnel},
+    environment::Environment,
+    provision::enrol::tokens,
+};
 
 /// The inputs of an inspection.
 pub(super) struct Inspection<'a> {
@@ -122,7 +126,9 @@ impl<'a> Inspection<'a> {
         let log = versions.into_iter().flatten().max();
         for host in hosts.iter_mut().filter(|host| host.work.installs) {
             let (reads, spec) = (host.entry_version, self.setup.spec.entry_version);
-            if let Some(problem) = decide::too_old(reads, log, spec) {
+            if let Some(refusal) = old_agent::refusal(host.name(), &host.version) {
+                host.fail(&refusal.text);
+            } else if let Some(problem) = decide::too_old(reads, log, spec) {
                 host.fail(&problem);
             } else if log.is_none() && !host.is_new() && reads < control::ENTRY_VERSION {
                 let text = "no agent reports whether these older programs can read the cluster's \
@@ -170,6 +176,14 @@ impl<'a> Inspection<'a> {
         route::choose(spec, &host.session, survey.running.is_some()).await;
         let answer = self.agents.dial(host.name()).await;
         let answer = answer.as_ref().map(drop).map_err(String::as_str);
+        // The advice for an unreachable agent would mislead.
+        if answer.is_err()
+            && survey.running.is_some()
+            && let Some(installed) = &survey.installed
+            && let Some(refusal) = old_agent::refusal(host.name(), &installed.version)
+        {
+            return Err(refusal.text);
+        }
         let can_enrol = tokens::enrols_hosts(spec);
         let mut state = decide::agent_state(host.name(), &survey, answer, can_enrol)?;
         // The certificates of a removed host are revoked.

@@ -82,18 +82,6 @@ pub struct ProbeResponse {
     pub(super) ejected: Option<Result<Vec<MemberState>, String>>,
 }
 
-impl ProbeResponse {
-    pub(super) fn parse(json: &[u8]) -> Option<Self> {
-        let mut fields: serde_json::Map<String, serde_json::Value> =
-            serde_json::from_slice(json).ok()?;
-        // Two releases have a probe that reports no entry version: a4f8a3e, and 5c026af, which
-        // cannot uninstall. Their version numbers do not identify them.
-        let released: u32 = if fields.contains_key("uninstalled") { 17 } else { 14 };
-        fields.entry("entry_version").or_insert_with(|| released.into());
-        serde_json::from_value(fields.into()).ok()
-    }
-}
-
 pub async fn answer(
     request: &ProbeRequest,
     listeners: &mut Vec<TcpListener>,

@@ -93,7 +93,7 @@ impl Prober {
             loop {
                 let line = self.lines.next_segment().await.ok()??;
                 if let Some(json) = line.strip_prefix(PREFIX.as_bytes()) {
-                    return ProbeResponse::parse(json);
+                    return serde_json::from_slice(json).ok();
                 }
                 self.skipped.extend(line.into_iter().chain(*b"\n"));
             }
