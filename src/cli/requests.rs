@@ -13,7 +13,7 @@ use wire::agentpb::{PauseRequest, SpecResponse, agent_client::AgentClient};
 
 use crate::{options::RequestArgs, ui::Ui};
 
-const NO_APPLIED_SPEC: &str = "no spec has been applied yet, or the agent is too old to report it";
+const NO_APPLIED_SPEC: &str = "no spec has been applied yet";
 
 pub(crate) async fn require_applied(
     agent: &mut AgentClient<Channel>,

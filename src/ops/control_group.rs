@@ -158,12 +158,5 @@ async fn ask(
     request: &MajorityRequest,
 ) -> Result<MajorityResponse, Failure> {
     let mut agent = Box::pin(connect::first_agent(spec, agent_options)).await?;
-    match agent.majority(request.clone()).await {
-        Ok(found) => Ok(found.into_inner()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            let text = "the agent is too old to recover the control group; upgrade it first";
-            Err(Failure::new(REFUSED, text))
-        }
-        Err(status) => Err(status.into()),
-    }
+    Ok(agent.majority(request.clone()).await?.into_inner())
 }

@@ -6,10 +6,10 @@ mod span;
 
 use std::path::Path;
 
-use client::{ClientError, Rejection, STOCK_CATCH_UP_MAX};
-use tonic::{Code, transport::Channel};
+use client::{Rejection, STOCK_CATCH_UP_MAX};
+use tonic::transport::Channel;
 use wire::{
-    agentpb::{HelloRequest, KeyChange, ReplayQuery, agent_client::AgentClient},
+    agentpb::{KeyChange, ReplayQuery, agent_client::AgentClient},
     etcdserverpb::RangeRequest,
 };
 
@@ -22,7 +22,7 @@ use crate::{
     connect::{self, options::AgentOptions},
     endpoints::EndpointOptions,
     environment::Environment,
-    outcome::{Failure, REFUSED, USAGE},
+    outcome::{Failure, USAGE},
     reporter::Reporter,
     restore::prefix::cluster::{Cluster, ClusterError, Connection},
 };
@@ -70,7 +70,7 @@ impl HistoryReader {
     pub async fn retained(&mut self) -> Result<Retained, Failure> {
         match Box::pin(Retained::find(&mut self.connection)).await {
             Ok(retained) => Ok(retained),
-            Err(error) => Err(self.failure(&error).await),
+            Err(error) => Err(self.connection.failure(&error, "")),
         }
     }
 
@@ -91,7 +91,7 @@ impl HistoryReader {
                 );
                 Err(Failure::new(USAGE, text))
             }
-            Err(error) => Err(self.failure(&error).await),
+            Err(error) => Err(self.connection.failure(&error, "")),
         }
     }
 
@@ -103,7 +103,7 @@ impl HistoryReader {
         let read = connection.read(async |it| it.range_within(range.clone(), usize::MAX).await);
         match Box::pin(read).await {
             Ok(found) => Ok(!found.kvs.is_empty()),
-            Err(error) => Err(self.failure(&error).await),
+            Err(error) => Err(self.connection.failure(&error, "")),
         }
     }
 
@@ -120,24 +120,5 @@ impl HistoryReader {
             reporter.update(&|| format!("revision {} of {}", batch.revision, query.until));
         }
         Ok(())
-    }
-
-    async fn failure(&mut self, error: &ClusterError) -> Failure {
-        let relay = self.agent.as_mut().filter(|_| self.connection.is_relayed());
-        match (error, relay) {
-            (
-                ClusterError::Client(ClientError::Refused { code: Code::Unimplemented, .. }),
-                Some(agent),
-            ) => {
-                let hello = Box::pin(agent.hello(HelloRequest {})).await.ok();
-                let host = hello.map(|it| it.into_inner().host).filter(|it| !it.is_empty());
-                let host = base::layout::printable(host.as_deref().unwrap_or("this machine"));
-                let text = format!(
-                    "the agent on {host} is too old to read etcd's history. Upgrade it, run the command as root on a host of the cluster, or pass --endpoints and credentials for etcd"
-                );
-                Failure::new(REFUSED, text)
-            }
-            _ => self.connection.failure(error, ""),
-        }
     }
 }

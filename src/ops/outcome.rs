@@ -122,6 +122,9 @@ impl From<spec::edit::EditError> for Failure {
 /// Maps an agent's gRPC error to an exit status.
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
+        if status.code() == tonic::Code::Unimplemented {
+            return Self::new(REFUSED, "the agent is too old for this request; upgrade it first");
+        }
         let code = match status.code() {
             tonic::Code::InvalidArgument => BAD_SPEC,
             tonic::Code::NotFound => USAGE,

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use backup::{Catalog, ListedLocation};
 use futures::future::join_all;
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
     BackupLocation, DescribeDeltasRequest, DescribeDeltasResponse, ListBackupsRequest,
     ListBackupsResponse, ReadBackupFileRequest, ReadBackupFileResponse, StoreListing,
@@ -239,14 +239,6 @@ pub(super) fn agent_of(cluster: &AgentContext, host: &str) -> Result<AgentClient
         .map_err(|error| Status::unavailable(error.to_string()))
 }
 
-/// Why a call to another host's agent failed.
-pub(super) fn describe(status: &Status) -> String {
-    match status.code() {
-        Code::Unimplemented => "its agent runs an older build; upgrade it".to_owned(),
-        _ => connection::reason(status),
-    }
-}
-
 struct Answer {
     /// `None` if the host did not answer.
     agent: Option<AgentClient<Channel>>,
@@ -263,7 +255,8 @@ async fn ask(
     let stores = if stores == StoreListing::Cached { stores } else { StoreListing::Omitted };
     let answers = hosts.iter().map(|host| async move {
         ask_one(cluster, host, stores, detail).await.unwrap_or_else(|status| {
-            let problem = format!("cannot list the backups on {host}: {}", describe(&status));
+            let problem =
+                format!("cannot list the backups on {host}: {}", connection::reason(&status));
             let listing = ListBackupsResponse { problems: vec![problem], ..Default::default() };
             Answer { agent: None, listing }
         })

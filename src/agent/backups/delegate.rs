@@ -7,12 +7,13 @@ use wire::agentpb::{
 };
 
 use super::{
-    catalog::{agent_of, describe, other_hosts},
+    catalog::{agent_of, other_hosts},
     error::{BackupError, Failure},
     take::BackupKind,
 };
 use crate::{
     cluster::AgentContext,
+    group::connection,
     progress::{ProgressSender, forwarded},
 };
 
@@ -55,7 +56,7 @@ pub(super) async fn delegate(
         match lines.await {
             Ok(end) if end.outcome() == Outcome::Converged => return Ok(end.text),
             Ok(end) => causes.push(end.text),
-            Err(status) => causes.push(format!("{host}: {}", describe(&status))),
+            Err(status) => causes.push(format!("{host}: {}", connection::reason(&status))),
         }
         is_alike &= causes.last() == Some(&format!("{host}: {cause}"));
     }

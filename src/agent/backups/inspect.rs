@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     cluster::AgentContext,
+    group::connection,
     progress::{ProgressSender, ProgressStream, forwarded, in_task},
 };
 
@@ -160,7 +161,7 @@ async fn check_everywhere(dirs: &BackupDirs, id: BackupId) -> Vec<CheckBackupsRe
         };
         checked.await.map_or_else(
             |status| {
-                let reason = catalog::describe(&status);
+                let reason = connection::reason(&status);
                 let note = format!("warning: the copies on {host} were not checked: {reason}");
                 CheckBackupsResponse { notes: vec![note], errors: Vec::new() }
             },

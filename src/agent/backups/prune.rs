@@ -19,6 +19,7 @@ use super::{
 use crate::{
     admission::Operation,
     cluster::{AgentContext, lane::LaneWork},
+    group::connection,
     progress::forwarded,
 };
 
@@ -142,7 +143,7 @@ pub(crate) async fn prune_on_request(
             }
             Err(status) => report
                 .warnings
-                .push(format!("host {host} was not pruned: {}", catalog::describe(&status))),
+                .push(format!("host {host} was not pruned: {}", connection::reason(&status))),
         }
     }
     Ok(report)

@@ -15,13 +15,13 @@ use tonic::{Status, transport::Channel};
 use wire::agentpb::{V2KeysChunk, V2KeysRequest, agent_client::AgentClient};
 
 use super::{
-    catalog::{agent_of, describe},
+    catalog::agent_of,
     dirs::BackupDirs,
     error::{BackupError, Failure, Transient},
     notes::v2_warning,
     sources::sources,
 };
-use crate::{cluster::AgentContext, hosts, progress::forwarded};
+use crate::{cluster::AgentContext, group::connection, hosts, progress::forwarded};
 
 /// The timeout for one member. Its log may hold gigabytes.
 const READ_MAX: Duration = Duration::from_secs(5 * 60);
@@ -32,7 +32,7 @@ pub(crate) type V2KeysStream = BoxStream<'static, Result<V2KeysChunk, Status>>;
 /// Asks an agent for the cluster's API v2 keys. They include every write that was acknowledged before the call.
 ///
 /// # Errors
-/// `FailedPrecondition` if no member's files can be read, `Unimplemented` from an older agent.
+/// `FailedPrecondition` if no member's files can be read.
 pub async fn read_v2_keys(agent: &mut AgentClient<Channel>) -> Result<V2Keys, Status> {
     receive(agent, tonic::Request::new(V2KeysRequest::default())).await
 }
@@ -111,7 +111,7 @@ async fn read_node(
         let host = cluster.host.host_of(node, spec.as_deref());
         let request = forwarded(V2KeysRequest { node: node.to_owned() });
         let keys = async { receive(&mut agent_of(cluster, &host)?, request).await };
-        return keys.await.map_err(|status| BackupError::peer(describe(&status)));
+        return keys.await.map_err(|status| BackupError::peer(connection::reason(&status)));
     }
     let client =
         host::client_of(&cluster.host, std::slice::from_ref(launch), ClientOptions::default())

@@ -54,7 +54,6 @@ pub enum Coverage {
     /// Only the TCP connections that its host sees.
     Connections,
     NotRunning,
-    OlderAgent,
     #[serde(other)]
     Unknown,
 }
@@ -62,8 +61,7 @@ pub enum Coverage {
 impl ClientList {
     /// Whether every agent and node reported all that it can.
     pub fn is_complete(&self) -> bool {
-        let is_missing = |it: Coverage| matches!(it, Coverage::OlderAgent | Coverage::Unknown);
-        !self.nodes.iter().any(|node| node.error.is_some() || is_missing(node.coverage))
+        !self.nodes.iter().any(|node| node.error.is_some() || node.coverage == Coverage::Unknown)
     }
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use spec::ClusterSpec;
-use tonic::{Code, Status};
+use tonic::Status;
 use wire::agentpb::{ClientsRequest, ClientsResponse};
 
 use super::{
@@ -44,9 +44,6 @@ fn internal(error: &dyn std::error::Error) -> Status {
 async fn of_host(cluster: &AgentContext, spec: &ClusterSpec, host: String) -> HostClients {
     let (mut found, coverage, error) = match Box::pin(ask(cluster, spec, &host)).await {
         Ok(found) => (found, Coverage::NotRunning, None),
-        Err(status) if status.code() == Code::Unimplemented => {
-            (HostClients::default(), Coverage::OlderAgent, None)
-        }
         Err(status) => {
             let error = format!("cannot ask the agent on {host}: {}", connection::reason(&status));
             (HostClients::default(), Coverage::Unknown, Some(error))
@@ -159,7 +156,7 @@ mod tests {
         let list = merge(&[
             host("n1", Coverage::Full, vec![client("ann", 30), client("bob", 20)]),
             host("n2", Coverage::Full, vec![client("bob", 20)]),
-            host("n3", Coverage::OlderAgent, Vec::new()),
+            host("n3", Coverage::Unknown, Vec::new()),
         ]);
         let first = &list.clients[0];
         assert_eq!((first.user.as_deref(), first.connections), (Some("bob"), 2));

@@ -6,7 +6,7 @@ use base::MemberId;
 use futures::future::join_all;
 use host::problem::Problem;
 use spec::ClusterSpec;
-use tonic::{Code, Status};
+use tonic::Status;
 use wire::agentpb::{DiagnoseRequest, DiagnoseResponse};
 
 use super::{Check, Finding, Subject, collect, examine, hashes, metrics::Metrics, rules};
@@ -125,7 +125,6 @@ async fn forward(
     let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
     match agent.diagnose(forwarded(request)).await {
         Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == Code::Unimplemented => Err(status),
         Err(status) => Err(Status::unavailable(connection::reason(&status))),
     }
 }

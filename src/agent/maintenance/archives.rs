@@ -45,7 +45,8 @@ pub(crate) async fn list(
         Ok(archives) => found.extend(archives),
         Err(status) if is_forwarded => return Err(status),
         Err(status) => {
-            unreachable.push(UnreachableHost { host: own.clone(), reason: reason(&status) });
+            unreachable
+                .push(UnreachableHost { host: own.clone(), reason: connection::reason(&status) });
         }
     }
     if !is_forwarded {
@@ -61,7 +62,9 @@ pub(crate) async fn list(
         for (host, reported) in futures::future::join_all(requests).await {
             match reported {
                 Ok(archives) => found.extend(archives),
-                Err(status) => unreachable.push(UnreachableHost { host, reason: reason(&status) }),
+                Err(status) => {
+                    unreachable.push(UnreachableHost { host, reason: connection::reason(&status) })
+                }
             }
         }
     }
@@ -189,13 +192,6 @@ fn dial(
 fn limited<T>(mut request: Request<T>, limit: Duration) -> Request<T> {
     request.set_timeout(limit);
     request
-}
-
-fn reason(status: &Status) -> String {
-    if status.code() == tonic::Code::Unimplemented {
-        return "its agent runs an older build that cannot list archives".to_owned();
-    }
-    connection::reason(status)
 }
 
 async fn blocking<T: Send + 'static>(

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::future::join_all;
 use host::Counters;
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 use wire::agentpb::{HistoryRequest, HistoryResponse, UnreachableHost};
 
 use crate::{
@@ -110,9 +110,6 @@ async fn ask(
     match tokio::time::timeout(ANSWER_MAX, agent.history(forwarded(request))).await {
         Ok(Ok(answer)) => serde_json::from_str(&answer.into_inner().json)
             .map_err(|error| format!("cannot parse its response: {error}")),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Err("its agent runs an older build that keeps no history".to_owned())
-        }
         Ok(Err(status)) => Err(connection::reason(&status)),
         Err(_) => Err(format!("no response within {} s", ANSWER_MAX.as_secs())),
     }

@@ -145,10 +145,6 @@ impl Agents {
             let mut agent = self.client(host)?;
             let reason = match timeout(ANSWER_MAX, agent.certificates(request.clone())).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                    let text = format!("the agent on {host} is too old; upgrade it first");
-                    return Err(Failure::new(REFUSED, text));
-                }
                 Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                     return Err(Failure::new(REFUSED, format!("{host}: {}", status.message())));
                 }

@@ -15,7 +15,7 @@ use ops::{
     provision::ssh::adoption::Adoption,
     reporter::{Output, Reporter},
 };
-use tonic::{Code, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{
     AdoptRequest, ApplyRequest, FoundRequest, PlanRequest, RestartRequest, SpecResponse,
     StartRequest, UsersRequest, agent_client::AgentClient,
@@ -151,9 +151,7 @@ pub(crate) async fn run(
 
 /// Warns if the manager cannot list etcd's users, which needs the same role as changing members.
 async fn check_rights(agent: &mut AgentClient<Channel>, ui: &mut Ui) {
-    if let Err(status) = agent.users(UsersRequest {}).await
-        && status.code() != Code::Unimplemented
-    {
+    if let Err(status) = agent.users(UsersRequest {}).await {
         ui.warning(&format!(
             "the manager may be unable to back up the cluster or change its members: {}\nRun `etcd-manager status` for the next step",
             status.message()

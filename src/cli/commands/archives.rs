@@ -166,14 +166,7 @@ async fn by_agents(
         text: loaded.text,
         dirs: further.iter().map(|dir| dir.to_string_lossy().into_owned()).collect(),
     };
-    let answer = agent.archives(request.clone()).await.map_err(|status| {
-        if status.code() == tonic::Code::Unimplemented {
-            let text = "the agent is too old to list archives; run this command on each host, without --agent and --all-hosts";
-            return Failure::new(NO_AGENT, text);
-        }
-        status.into()
-    })?;
-    let answer = answer.into_inner();
+    let answer = agent.archives(request.clone()).await?.into_inner();
     let archives = serde_json::from_str(&answer.json)
         .map_err(|error| Failure::failed(format!("cannot parse the agent's response: {error}")))?;
     for host in &answer.unreachable {

@@ -25,11 +25,10 @@ use ops::{
     },
     cleaner, connect,
     environment::Environment,
-    outcome::{Failure, OK, Outcome, REFUSED},
+    outcome::{Failure, OK, Outcome},
     prune::Pruning,
     reporter::{Output, Reporter},
 };
-use tonic::{Code, Status};
 use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
 
 use self::{
@@ -179,8 +178,7 @@ pub(crate) async fn run(
                     .await;
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
-            let lines =
-                agent.create_backup(CreateBackupRequest::default()).await.map_err(refused)?;
+            let lines = agent.create_backup(CreateBackupRequest::default()).await?;
             let interrupted = "interrupted; the agent continues the backup";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
@@ -193,7 +191,7 @@ pub(crate) async fn run(
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let request = VerifyBackupRequest { id: id.clone().unwrap_or_default() };
-            let lines = agent.verify_backup(request).await.map_err(refused)?;
+            let lines = agent.verify_backup(request).await?;
             let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
@@ -271,13 +269,6 @@ fn keygen(out: &Path, disk: &dyn Disk, ui: &mut Ui) -> Result<Outcome, Failure> 
     ui.error(&format!("Keep a copy of {name} outside the cluster's hosts: backups encrypted with it cannot be read without it. Its public key is:"));
     ui.line(&public);
     Ok(Outcome::Done)
-}
-
-fn refused(status: Status) -> Failure {
-    if status.code() == Code::Unimplemented {
-        return Failure::new(REFUSED, "the agent is too old to support backups; upgrade it first");
-    }
-    status.into()
 }
 
 /// Returns a description of the exported state.

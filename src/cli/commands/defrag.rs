@@ -5,10 +5,9 @@ use clap::Args;
 use host::MemberReport;
 use ops::{
     connect,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
-use tonic::{Code, Status};
 use wire::agentpb::DefragmentRequest;
 
 use crate::{
@@ -40,7 +39,7 @@ pub(crate) async fn run(arguments: &Defrag, ui: &mut Ui) -> Result<Outcome, Fail
     if *dry_run {
         return preview(&connect::status(&mut agent).await?, *compact, ui);
     }
-    let lines = agent.defragment(DefragmentRequest { compact: *compact }).await.map_err(refused)?;
+    let lines = agent.defragment(DefragmentRequest { compact: *compact }).await?;
     let interrupted =
         "interrupted; the agents continue defragmenting. Run `etcd-manager events` for the result";
     ui.follow_with_message(interrupted, lines.into_inner(), *output).await
@@ -70,14 +69,4 @@ fn preview(report: &StatusReport, compact: bool, ui: &mut Ui) -> Result<Outcome,
     ops::dry_run::check(report, report.obstacle_to_defragment().or(unfit))?;
     ui.line("Nothing was changed. Before each member's turn, the agents check that its disk has space for a copy of the data in use.");
     Ok(Outcome::Done)
-}
-
-fn refused(status: Status) -> Failure {
-    if status.code() == Code::Unimplemented {
-        return Failure::new(
-            REFUSED,
-            "the agent is too old to defragment members; upgrade it first",
-        );
-    }
-    status.into()
 }

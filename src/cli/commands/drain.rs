@@ -12,7 +12,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Duration, Instant, timeout},
 };
-use tonic::{Code, Streaming, transport::Channel};
+use tonic::{Streaming, transport::Channel};
 use wire::agentpb::{DrainRequest, HelloRequest, Progress, agent_client::AgentClient};
 
 use crate::{
@@ -198,15 +198,7 @@ async fn send(
     agent: &mut AgentClient<Channel>,
     request: DrainRequest,
 ) -> Result<Streaming<Progress>, Failure> {
-    match agent.drain(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            let host = agent.hello(HelloRequest {}).await?.into_inner().host;
-            let host = if host.is_empty() { "this machine" } else { &host };
-            let text = format!("the agent on {host} is too old for `drain`; upgrade it first");
-            Err(Failure::new(REFUSED, text))
-        }
-        lines => Ok(lines?.into_inner()),
-    }
+    Ok(agent.drain(request).await?.into_inner())
 }
 
 /// Whether the drain needs a confirmation. Any error recurs with the real request.

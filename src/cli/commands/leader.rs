@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use ops::{
     connect,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
-use tonic::Code;
-use wire::agentpb::{HelloRequest, MoveLeaderRequest};
+use wire::agentpb::MoveLeaderRequest;
 
 use crate::{
     options::{AgentArgs, SpecOption, output_format, parsed::Parsed},
@@ -42,17 +41,8 @@ struct Move {
 pub(crate) async fn run(leader: &Leader, ui: &mut Ui) -> Result<Outcome, Failure> {
     let Verb::Move(arguments) = &leader.verb;
     let mut agent = connect::agent_for(&arguments.spec.file, &arguments.agent_options).await?;
-    let lines = match agent.move_leader(MoveLeaderRequest { node: arguments.node.clone() }).await {
-        Ok(lines) => lines.into_inner(),
-        Err(status) if status.code() == Code::Unimplemented => {
-            let host = agent.hello(HelloRequest {}).await?.into_inner().host;
-            let host = if host.is_empty() { "this machine" } else { &host };
-            let text =
-                format!("the agent on {host} is too old for `leader move`; upgrade it first");
-            return Err(Failure::new(REFUSED, text));
-        }
-        Err(status) => return Err(status.into()),
-    };
+    let request = MoveLeaderRequest { node: arguments.node.clone() };
+    let lines = agent.move_leader(request).await?.into_inner();
     let interrupted = "interrupted; `etcd-manager status` shows the current leader";
     ui.follow_with_message(interrupted, lines, arguments.output).await
 }

@@ -9,7 +9,7 @@ use agent::{
 use base::{layout::printable, shown_bytes};
 use ops::outcome::{Failure, NO_AGENT};
 use serde::Serialize;
-use tonic::{Code, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{ClientsRequest, agent_client::AgentClient};
 
 /// The agent waits up to 6 s for other hosts.
@@ -33,16 +33,6 @@ pub(crate) async fn fetch(agent: AgentClient<Channel>) -> Result<ClientList, Fai
     let mut agent = agent.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let json = match tokio::time::timeout(ANSWER_MAX, agent.clients(ClientsRequest {})).await {
         Ok(Ok(answer)) => answer.into_inner().json,
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            let text = "the agent runs an older build that cannot list clients; upgrade it";
-            return Err(Failure::new(NO_AGENT, text));
-        }
-        // An older agent requires the operator role for every call that it does not know.
-        Ok(Err(status)) if status.code() == Code::PermissionDenied => {
-            let mut failure = Failure::from(status);
-            failure.text.push_str(". If you have the reader role, upgrade the agent");
-            return Err(failure);
-        }
         Ok(Err(status)) => return Err(status.into()),
         Err(_) => {
             let text = format!("the agent did not respond within {} s", ANSWER_MAX.as_secs());
@@ -110,9 +100,6 @@ fn gaps(list: &ClientList) -> Vec<String> {
                 error.unwrap_or("stock etcd and older builds of etcd-node do not report these")
             ),
             (Coverage::NotRunning, _) => "not running".to_owned(),
-            (Coverage::OlderAgent, _) => {
-                "clients are missing, because the agent runs an older build; upgrade it".to_owned()
-            }
             (Coverage::Unknown, error) => {
                 format!("clients are missing; {}", error.unwrap_or("the cause is unknown"))
             }
@@ -131,8 +118,7 @@ mod tests {
     #[test]
     fn names_stay_text_and_everything_missing_is_marked() {
         let client = Client { user: Some("a\x1b[2J".to_owned()), ..Client::default() };
-        let nodes =
-            [("n1", Coverage::Full), ("n2", Coverage::OlderAgent), ("n3", Coverage::OlderAgent)];
+        let nodes = [("n1", Coverage::Full), ("n2", Coverage::Unknown), ("n3", Coverage::Unknown)];
         let nodes = nodes.map(|(name, coverage)| NodeCoverage {
             name: name.to_owned(),
             coverage,

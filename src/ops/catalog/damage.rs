@@ -21,9 +21,6 @@ pub async fn report_damage(
     let request = CheckBackupsRequest { id: String::new(), suspects: Some(suspects) };
     let cause = match timeout(ANSWER_MAX, agent.check_backups(request)).await {
         Ok(Ok(answer)) => answer.into_inner().errors.join("; "),
-        Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => {
-            "the agent runs an older build".to_owned()
-        }
         Ok(Err(status)) => status.message().to_owned(),
         Err(_elapsed) => format!("no answer within {ANSWER_MAX:?}"),
     };

@@ -2,25 +2,18 @@
 
 use agent::StatusReport;
 use spec::Lineage;
-use tonic::{Code, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{SpecRequest, SpecResponse, StatusRequest, agent_client::AgentClient};
 
 use crate::outcome::Failure;
 
-/// Fetches the applied spec and how `text` relates to it. Returns `None` if no spec is applied or
-/// the agent is too old to report it.
+/// Fetches the applied spec and how `text` relates to it. Returns `None` if no spec is applied.
 pub async fn applied_spec(
     agent: &mut AgentClient<Channel>,
     text: &str,
 ) -> Result<Option<SpecResponse>, Failure> {
-    match agent.spec(SpecRequest { text: text.to_owned() }).await {
-        Ok(answer) => Ok(Some(answer.into_inner()).filter(|spec| !spec.text.is_empty())),
-        // Older agents deny the reader role every call that they do not know.
-        Err(status) if [Code::Unimplemented, Code::PermissionDenied].contains(&status.code()) => {
-            Ok(None)
-        }
-        Err(status) => Err(status.into()),
-    }
+    let answer = agent.spec(SpecRequest { text: text.to_owned() }).await?.into_inner();
+    Ok(Some(answer).filter(|spec| !spec.text.is_empty()))
 }
 
 pub async fn status(agent: &mut AgentClient<Channel>) -> Result<StatusReport, Failure> {

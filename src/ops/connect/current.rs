@@ -91,9 +91,8 @@ async fn from_agents(file: &Path, agent_options: &AgentOptions) -> Result<Curren
             .ok()
             .filter(|loaded| loaded.spec.name == context.cluster_name())
     });
-    let loaded = saved.ok_or_else(|| {
-        without_file(file, "The agent holds no spec, or is too old to report it; pass --file.")
-    })?;
+    let loaded =
+        saved.ok_or_else(|| without_file(file, "The agent holds no spec; pass --file."))?;
     Ok(CurrentSpec { loaded, revision: None, agent: Some(agent), is_from_context })
 }
 

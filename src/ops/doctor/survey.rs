@@ -373,9 +373,6 @@ fn unreachable(host: &str, reason: &str) -> Fault {
 
 fn refused(host: &str, status: &Status) -> Fault {
     let (text, remedy) = match status.code() {
-        Code::Unimplemented => {
-            ("the agent is too old for this command", "upgrade etcd-manager on that host")
-        }
         Code::PermissionDenied => (status.message(), "use a certificate with the operator role"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::NotFound => (
             status.message(),

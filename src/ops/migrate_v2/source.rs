@@ -5,7 +5,7 @@ use std::path::Path;
 use backup::{Backup, BackupId, Inventory};
 use base::v2::V2Keys;
 use spec::Lineage;
-use tonic::{Code, Streaming, transport::Channel};
+use tonic::{Streaming, transport::Channel};
 use wire::agentpb::{
     CreateBackupRequest, ListBackupsRequest, Progress, VerifyBackupRequest,
     agent_client::AgentClient,
@@ -14,7 +14,7 @@ use wire::agentpb::{
 
 use crate::{
     connect::{self, options::AgentOptions},
-    outcome::{Failure, REFUSED},
+    outcome::Failure,
     reporter::Reporter,
 };
 
@@ -31,11 +31,6 @@ impl V2Source {
     /// All v2 keys, including hidden ones and every write that was acknowledged before the call.
     pub(super) async fn current(&mut self) -> Result<V2Keys, Failure> {
         agent::read_v2_keys(&mut self.0).await.map_err(|status| {
-            if status.code() == Code::Unimplemented {
-                let text =
-                    "the agent is too old to read v2 keys. Upgrade etcd-manager on its host first";
-                return Failure::new(REFUSED, text);
-            }
             let Failure { code, text, .. } = status.into();
             Failure::new(code, format!("cannot read the v2 keys: {text}"))
         })

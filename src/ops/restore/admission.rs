@@ -130,13 +130,8 @@ async fn recovery(agent: &mut AgentClient<Channel>, id: u64) -> Result<Option<Re
         Ok(report) => serde_json::from_str(&report.into_inner().json).map_err(|error| {
             Failure::failed(format!("cannot parse the agent's recovery report: {error}"))
         }),
-        // There is no such recovery, or the agent is too old to know of any.
-        Err(status)
-            if matches!(
-                status.code(),
-                Code::FailedPrecondition | Code::NotFound | Code::Unimplemented
-            ) =>
-        {
+        // There is no such recovery.
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
             Ok(None)
         }
         Err(status) => Err(status.into()),

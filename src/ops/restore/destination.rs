@@ -14,7 +14,7 @@ use spec::{
     accounts::Login,
     edit::{Edit, edit_accounts},
 };
-use tonic::{Code, Status, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{
     ApplyRequest, PlanRequest, RecoverRequest, agent_client::AgentClient,
     progress::Outcome as Verdict,
@@ -176,15 +176,7 @@ impl Destination<'_> {
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
         check_agents(agent, &self.loaded.spec).await?;
-        let refused = |status: Status| match status.code() {
-            Code::Unimplemented => Failure::new(
-                REFUSED,
-                "nothing was changed: the agent is too old to restore into a new cluster; upgrade it first",
-            ),
-            _ => status.into(),
-        };
-        let lines =
-            agent.prepare_restore(self.apply_request()).await.map_err(refused)?.into_inner();
+        let lines = agent.prepare_restore(self.apply_request()).await?.into_inner();
         let formed = reporter.follow_with_message("interrupted", lines, self.output).await;
         // This also fails if the agents have finished an earlier restore in the meantime.
         if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))

@@ -105,7 +105,6 @@ impl<'a> Job<'a> {
 /// The note for a failure that this machine may not have.
 fn fallback_note(status: Status) -> Result<String, Failure> {
     let cause = match status.code() {
-        Code::Unimplemented => "its agent is too old",
         Code::DataLoss => status.message(),
         Code::ResourceExhausted => {
             let text = format!(

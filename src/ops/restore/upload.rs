@@ -6,13 +6,13 @@ use base::shown_transfer;
 use disk::{Disk, Open};
 use futures::{StreamExt as _, stream};
 use tokio::time::{Duration, Instant, sleep, timeout};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 use wire::agentpb::{
     HelloRequest, StageSnapshotRequest, StageSnapshotResponse, agent_client::AgentClient,
 };
 
 use super::snapshot::{Owner, Snapshot};
-use crate::outcome::{Failure, REFUSED};
+use crate::outcome::Failure;
 
 const CHUNK_BYTES: usize = 256 << 10;
 /// Concurrent calls keep a link with a long round trip busy.
@@ -124,10 +124,6 @@ pub(crate) async fn check(agent: &mut AgentClient<Channel>, bytes: u64) -> Resul
 }
 
 fn refused(status: Status) -> Failure {
-    if status.code() == Code::Unimplemented {
-        let text = "nothing was changed: the agent is too old to accept an uploaded snapshot. Run this command on its host";
-        return Failure::new(REFUSED, text);
-    }
     let Failure { code, text, .. } = status.into();
     Failure::new(code, format!("cannot send the snapshot to the agent: {text}"))
 }

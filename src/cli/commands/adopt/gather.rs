@@ -292,9 +292,6 @@ async fn ask(
     trusted: Option<PathBuf>,
 ) -> Result<HostFound, String> {
     let describe = |status: tonic::Status| {
-        if status.code() == tonic::Code::Unimplemented {
-            return format!("the agent on {host} is too old to adopt a cluster; upgrade it first");
-        }
         let advice = match status.code() {
             tonic::Code::PermissionDenied => {
                 ". Run `adopt` on the workstation, or pass an operator's certificate with --cert, --key and --cacert"

@@ -52,8 +52,6 @@ enum ApiError {
     NoAgent,
     #[error("the agent did not respond within {} s", ANSWER_MAX.as_secs())]
     Timeout,
-    #[error("the agent runs an older build that does not provide this; upgrade it")]
-    OldAgent,
     #[error("{}", agent::connection::reason(.0))]
     Agent(Box<Status>),
     #[error("cannot parse the agent's response: {0}")]
@@ -220,10 +218,7 @@ impl Backend {
 
 impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
-        match status.code() {
-            Code::Unimplemented => Self::OldAgent,
-            _ => Self::Agent(Box::new(status)),
-        }
+        Self::Agent(Box::new(status))
     }
 }
 

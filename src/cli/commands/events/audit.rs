@@ -8,24 +8,24 @@ use std::{
 use agent::audit::{DIRECTORY, Record, files};
 use futures::future::join_all;
 use ops::{
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
-use tonic::{Code, Status, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{AuditRequest, AuditResponse, agent_client::AgentClient};
 
 use crate::ui::Ui;
 
 /// Fetches the log of each host. One that cannot be read has an `error`.
 pub(super) async fn fetch(mut agent: AgentClient<Channel>) -> Result<Vec<AuditResponse>, Failure> {
-    let first = agent.audit(AuditRequest::default()).await.map_err(failure)?.into_inner();
+    let first = agent.audit(AuditRequest::default()).await?.into_inner();
     let others = first.other_hosts.iter().cloned().map(|host| {
         let mut agent = agent.clone();
         async move {
             match agent.audit(AuditRequest { host: host.clone() }).await {
                 Ok(response) => response.into_inner(),
                 Err(status) => {
-                    AuditResponse { host, error: failure(status).text, ..Default::default() }
+                    AuditResponse { host, error: Failure::from(status).text, ..Default::default() }
                 }
             }
         }
@@ -33,16 +33,6 @@ pub(super) async fn fetch(mut agent: AgentClient<Channel>) -> Result<Vec<AuditRe
     let mut logs = join_all(others).await;
     logs.push(first);
     Ok(logs)
-}
-
-fn failure(status: Status) -> Failure {
-    if status.code() == Code::Unimplemented {
-        return Failure::new(
-            REFUSED,
-            "the agent is too old to keep an audit log; upgrade it first",
-        );
-    }
-    status.into()
 }
 
 /// Reads the log of a stopped agent on this machine.

@@ -5,11 +5,11 @@ use base::layout::printable;
 use clap::Args;
 use ops::{
     connect,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
-use tonic::{Code, transport::Channel};
-use wire::agentpb::{HelloRequest, UsersRequest, agent_client::AgentClient};
+use tonic::transport::Channel;
+use wire::agentpb::{UsersRequest, agent_client::AgentClient};
 
 use crate::{
     options::{AgentArgs, SpecOption, output_format, parsed::Parsed},
@@ -43,17 +43,7 @@ pub(super) async fn run(arguments: &List, ui: &mut Ui) -> Result<Outcome, Failur
 }
 
 pub(super) async fn fetch(agent: &mut AgentClient<Channel>) -> Result<UserList, Failure> {
-    let answer = match agent.users(UsersRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            let host = agent.hello(HelloRequest {}).await?.into_inner().host;
-            let host = if host.is_empty() { "this machine" } else { &host };
-            return Err(Failure::new(
-                REFUSED,
-                format!("the agent on {host} is too old to manage users; upgrade all hosts first"),
-            ));
-        }
-        answer => answer?,
-    };
+    let answer = agent.users(UsersRequest {}).await?;
     serde_json::from_str(&answer.into_inner().json)
         .map_err(|error| Failure::failed(format!("cannot parse the list of users: {error}")))
 }

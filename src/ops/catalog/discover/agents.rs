@@ -7,7 +7,7 @@ use backup::ListedLocation;
 use host::{is_local, remote_hosts};
 use spec::ClusterSpec;
 use tokio::runtime::{Builder, Runtime};
-use tonic::{Code, transport::Channel};
+use tonic::transport::Channel;
 use wire::agentpb::{
     BackupDirectories, BackupLocation, ListBackupsRequest, agent_client::AgentClient,
 };
@@ -76,13 +76,7 @@ pub(super) async fn extend(
     environment: &Environment,
 ) -> Result<(), Failure> {
     let directories = request.directories.clone();
-    let answer = agent.list_backups(request).await.map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            Failure::failed("the agent is too old to list backups; upgrade it first")
-        }
-        _ => status.into(),
-    })?;
-    let answer = answer.into_inner();
+    let answer = agent.list_backups(request).await?.into_inner();
     for listed in &answer.locations {
         match read_through(agent, listed, directories.clone(), environment) {
             Ok(source) => {

@@ -76,7 +76,6 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let mut agent = connect::agent_for(file, agent_options).await?;
         let status = connect::status(&mut agent).await?;
-        // An older agent admits everything.
         if let Some(pause) = &status.paused {
             let text =
                 format!("nothing was written: {}; run `etcd-manager resume` first", pause.text);
@@ -126,9 +125,7 @@ impl Cluster {
     /// Asks the agents whether keys may be written now. They record `event`, unless it is empty.
     pub(crate) async fn admit(&mut self, event: String) -> Result<(), Failure> {
         // A reader may preview the writes.
-        let is_skipped = |code| {
-            code == Code::Unimplemented || code == Code::PermissionDenied && event.is_empty()
-        };
+        let is_skipped = |code| code == Code::PermissionDenied && event.is_empty();
         match Box::pin(self.agent.admit_writes(AdmitWritesRequest { event: event.clone() })).await {
             Err(status) if status.code() == Code::FailedPrecondition => {
                 Err(Failure::new(REFUSED, format!("nothing was written: {}", status.message())))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ClientError, Replay};
-use tonic::{Code, Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, transport::Channel};
 use wire::{
     agentpb::{
         KeysRequest, KeysResponse, ReplayBatch, ReplayKeysRequest, ReplayQuery,
@@ -16,7 +16,6 @@ use wire::{
 const CALL: &str = "request through the agent";
 /// Longer than the agent's own timeout, so that the agent can report the cause.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(15);
-const OLD_AGENT: &str = "the agent is too old to relay it. Upgrade the agent, or run the command on a host of the cluster";
 
 #[derive(Clone)]
 pub(crate) enum Member {
@@ -152,10 +151,8 @@ impl Relay {
                 })
             }
             Ok(Err(status)) => {
-                let code = status.code();
-                let message =
-                    if code == Code::Unimplemented { OLD_AGENT } else { status.message() };
-                Err(ClientError::Refused { call, endpoint, code, message: message.to_owned() })
+                let (code, message) = (status.code(), status.message().to_owned());
+                Err(ClientError::Refused { call, endpoint, code, message })
             }
             Err(_) => Err(ClientError::Deadline { call, endpoint, limit: RELAY_TIMEOUT }),
         }
