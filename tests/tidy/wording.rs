@@ -83,7 +83,6 @@ const FIXED_CONSTANTS: &[&str] = &[
     // Released agents send or have stored these.
     "BLOCKED",
     "COULD_NOT_VERIFY",
-    "DRAIN_INTERRUPTS",
     "NOT_ARCHIVED",
     // These are in files.
     "INSTALL_IN",

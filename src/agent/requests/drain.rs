@@ -24,7 +24,7 @@ use crate::{
 
 /// The code of the refusal that an operator can overrule.
 pub const DRAIN_INTERRUPTS_CODE: &str = "drain-interrupts";
-/// Part of that refusal. Do not reword it: older builds have no code, and rely on this text.
+/// The reason for that refusal.
 pub const DRAIN_INTERRUPTS: &str = "the other hosts alone have no quorum";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two notes about a wait.

@@ -206,6 +206,5 @@ async fn interrupts(agent: &mut AgentClient<Channel>, request: &DrainRequest) ->
     let preview = DrainRequest { dry_run: true, ..request.clone() };
     let Ok(mut lines) = send(agent, preview).await else { return false };
     let Ok(Some(line)) = lines.message().await else { return false };
-    // An older agent sends no code, and drops one that it relays.
-    line.code == agent::DRAIN_INTERRUPTS_CODE || line.text.contains(agent::DRAIN_INTERRUPTS)
+    line.code == agent::DRAIN_INTERRUPTS_CODE
 }

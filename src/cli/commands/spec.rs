@@ -63,10 +63,7 @@ pub(crate) async fn run(arguments: &Spec, ui: &mut Ui) -> Result<Outcome, Failur
     let requested = arguments.revision.unwrap_or(applied.revision);
     let Some((_, text)) = known.iter().find(|(revision, _)| *revision == requested) else {
         let numbers: Vec<String> = known.iter().map(|(revision, _)| revision.to_string()).collect();
-        let may_be_old = applied.earlier.is_empty() && requested < applied.revision;
-        let hint = if may_be_old { ". An older agent reports only the current one" } else { "" };
-        let text =
-            format!("unknown revision {requested}; the agent has {}{hint}", numbers.join(", "));
+        let text = format!("unknown revision {requested}; the agent has {}", numbers.join(", "));
         return Err(Failure::new(USAGE, text));
     };
     ui.print(text);

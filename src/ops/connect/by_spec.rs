@@ -97,7 +97,7 @@ async fn select(
     let elsewhere = probed.member(&spec.name).map(|it| (it.agent.clone(), it.membership.clone()));
     retain_relevant(&mut probed, spec, is_alone);
     let member = match prefer {
-        Prefer::Quorum => probed.best_member(&spec.name).await,
+        Prefer::Quorum => probed.best_member(&spec.name),
         Prefer::First => probed.member(&spec.name),
     };
     if let Some(member) = member {

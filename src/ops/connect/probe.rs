@@ -6,14 +6,14 @@ use agent::connection::Target;
 use futures::{
     FutureExt as _, StreamExt as _,
     future::{BoxFuture, Fuse},
-    stream::{FuturesOrdered, FuturesUnordered},
+    stream::FuturesUnordered,
 };
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Channel;
-use wire::agentpb::{HistoryRequest, SpecResponse, agent_client::AgentClient};
+use wire::agentpb::{SpecResponse, agent_client::AgentClient};
 
 use super::{
-    ask::{applied_spec, status},
+    ask::applied_spec,
     choose::{self, AgentMembership, HeldSpec},
     dial::{HELLO_MAX, Link, Unreachable, dial},
 };
@@ -30,8 +30,6 @@ const GRACE: Duration = Duration::from_millis(500);
 /// The same until a majority confirms its spec. An agent at a distant site may hold a newer one, and
 /// needs about five round trips to answer.
 const GRACE_UNCONFIRMED: Duration = Duration::from_millis(1500);
-/// How long an older agent may take to confirm its quorum. It waits up to 2 s for its peers.
-const MAJORITY_MAX: Duration = Duration::from_secs(3);
 
 /// An address to try.
 #[derive(Debug, Clone)]
@@ -56,47 +54,22 @@ impl Route {
 pub(super) struct Candidate {
     pub(super) agent: AgentClient<Channel>,
     pub(super) membership: AgentMembership,
-    /// Whether it knows a leader agent; `None` if it does not report that.
-    has_leader: Option<bool>,
+    /// Whether it knows a leader agent, and so is in touch with a quorum.
+    has_leader: bool,
 }
 
 impl Candidate {
     pub(super) async fn examine(Link { mut agent, host }: Link) -> Self {
         let applied = spec_of(&mut agent).await;
         let held = applied.as_ref().and_then(summary);
-        let has_leader = applied.and_then(|it| it.has_leader);
+        let has_leader = applied.is_some_and(|it| it.has_leader());
         Self { agent, membership: AgentMembership { host, held }, has_leader }
     }
-
-    /// Whether the agent is in touch with a quorum of agents. Only an older agent needs a call.
-    fn has_quorum(&self) -> BoxFuture<'static, bool> {
-        if let Some(known) = self.has_leader {
-            return Box::pin(std::future::ready(known));
-        }
-        let hosts = self.membership.held.as_ref().map_or(0, |held| held.hosts.len());
-        let check = timeout(MAJORITY_MAX, reaches_majority(self.agent.clone(), hosts));
-        Box::pin(check.map(|result| result == Ok(true)))
-    }
 }
 
-/// Asks an older agent. `History` is the cheapest call that contacts its peers: `Status` observes
-/// every node, and `Majority` commits an entry.
-async fn reaches_majority(mut agent: AgentClient<Channel>, hosts: usize) -> bool {
-    if let Ok(answer) = agent.history(HistoryRequest { window_ms: 0 }).await {
-        return answer.get_ref().unreachable.len() * 2 < hosts;
-    }
-    status(&mut agent).await.is_ok_and(|report| !report.agents_lack_quorum())
-}
-
-/// The position of the first check that passes, or else 0. A single check is not awaited.
-async fn first_with_quorum(mut checks: FuturesOrdered<BoxFuture<'static, bool>>) -> usize {
-    let count = checks.len();
-    for at in 0..count {
-        if count == 1 || checks.next().await == Some(true) {
-            return at;
-        }
-    }
-    0
+/// The position of the first agent that has a quorum, or else 0.
+fn first_with_quorum(has_quorum: impl IntoIterator<Item = bool>) -> usize {
+    has_quorum.into_iter().position(|it| it).unwrap_or(0)
 }
 
 /// The agent's spec, or `None` if it has none or the call fails.
@@ -132,13 +105,9 @@ impl Probed {
 
     /// The first member that has a quorum, or else the first member (R21). A probe waits for a
     /// majority, which overlaps every quorum, so no further answer is needed.
-    pub(super) async fn best_member(&self, cluster: &str) -> Option<&Candidate> {
+    pub(super) fn best_member(&self, cluster: &str) -> Option<&Candidate> {
         let members = choose::members(cluster, &self.memberships());
-        let mut checks = FuturesOrdered::new();
-        for &at in &members {
-            checks.push_back(self.answers[at].1.has_quorum());
-        }
-        let best = first_with_quorum(checks).await;
+        let best = first_with_quorum(members.iter().map(|&at| self.answers[at].1.has_leader));
         members.get(best).map(|&at| &self.answers[at].1)
     }
 
@@ -242,23 +211,10 @@ fn is_settled(cluster: &str, done: &BTreeMap<usize, Attempt>) -> bool {
 mod tests {
     use super::*;
 
-    /// `None` stands for an agent that never answers.
-    async fn chosen(answers: &[Option<bool>]) -> usize {
-        let mut checks: FuturesOrdered<BoxFuture<'static, bool>> = FuturesOrdered::new();
-        for &answer in answers {
-            match answer {
-                Some(known) => checks.push_back(Box::pin(std::future::ready(known))),
-                None => checks.push_back(Box::pin(std::future::pending::<bool>())),
-            }
-        }
-        first_with_quorum(checks).await
-    }
-
-    #[tokio::test]
-    async fn the_first_agent_with_a_quorum_is_chosen_without_waiting_for_others_r21() {
-        assert_eq!(chosen(&[Some(true), None]).await, 0);
-        assert_eq!(chosen(&[Some(false), Some(true), Some(true)]).await, 1);
-        assert_eq!(chosen(&[Some(false), Some(false)]).await, 0);
-        assert_eq!(chosen(&[None]).await, 0);
+    #[test]
+    fn the_first_agent_with_a_quorum_is_chosen_r21() {
+        assert_eq!(first_with_quorum([true, false]), 0);
+        assert_eq!(first_with_quorum([false, true, true]), 1);
+        assert_eq!(first_with_quorum([false, false]), 0);
     }
 }

@@ -99,7 +99,7 @@ async fn after_removal(
     let own = || this_host::agent_file().and_then(this_host::credentials);
     let tls = given_or(tls, context.as_ref()).or_else(own).unwrap_or_default();
     let probed = probe(&routes_of(held), &tls, cluster).await;
-    let member = probed.best_member(cluster).await;
+    let member = probed.best_member(cluster);
     let next = match member {
         Some(member) => format!("using the agent on {}", member.membership.host),
         None => format!(
@@ -161,7 +161,7 @@ async fn by_context(context: Context, tls: &TlsOptions) -> Result<Reached, Failu
     {
         probed.answers.extend(probe(&routes, &tls, name).await.answers);
     }
-    let member = probed.best_member(name).await.map(|member| member.agent.clone());
+    let member = probed.best_member(name).map(|member| member.agent.clone());
     let agent = if let Some(agent) = member {
         probed.refresh(&context);
         agent
