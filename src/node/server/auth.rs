@@ -1,12 +1,11 @@
 //! Identifies callers, handles logins and hashes passwords. `state::Auth` checks permissions: at
 //! apply time for requests that go through the log, and at request time for the rest.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures::future::join_all;
 use port::admission::Origin;
 use semver::Version;
-use state::{ApiError, Auth, AuthEvent, Identity, Member, Response};
+use state::{ApiError, Auth, AuthEvent, Identity, Response};
 use wire::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, AuthenticateResponse,
     InternalAuthenticateRequest, InternalRaftRequest, ResponseHeader,
@@ -17,11 +16,6 @@ use crate::auth::{self, Credentials, Tokens};
 
 /// Maximum attempts of a login that races with changes to users.
 const LOGIN_ROUNDS_MAX: usize = 8;
-/// Timeout for asking a peer whether it supports authentication.
-const KNOWS_USERS_MAX: Duration = Duration::from_secs(1);
-/// The same timeout for `auth enable`, which needs a response from every peer. It is shorter than
-/// etcdctl's 5 s.
-const ENABLE_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 impl Server {
     /// Users, roles and permissions.
@@ -130,39 +124,6 @@ impl Server {
         let who = self.identify(credentials).await?;
         self.accounts.auth.is_admin(who.as_ref())?;
         Ok(who)
-    }
-
-    /// Checks that the other members support authentication, because an older build exits on an
-    /// auth entry. If the entry `enables` auth, every member must respond: an older build that
-    /// later caught up by snapshot would serve unauthenticated clients.
-    ///
-    /// # Errors
-    /// `NotCapable`, `Unhealthy`.
-    pub(crate) async fn all_know_users(&self, enables: bool) -> Result<(), ApiError> {
-        let limit = if enables { ENABLE_ANSWER_MAX } else { KNOWS_USERS_MAX };
-        let ask = |member: Member| async move {
-            for url in &member.peer_urls {
-                match self.fetcher.serves_leases(url, limit).await {
-                    Ok(true) => return Ok(()),
-                    Ok(false) => {
-                        tracing::warn!(
-                            member = member.name,
-                            "a member does not support authentication; upgrade it"
-                        );
-                        return Err(ApiError::NotCapable);
-                    }
-                    Err(_) => {}
-                }
-            }
-            if !enables {
-                return Ok(());
-            }
-            tracing::warn!(member = %member.id, name = member.name, "cannot enable authentication while a member is unreachable; start or remove it");
-            Err(ApiError::Unhealthy)
-        };
-        let others =
-            self.membership.members().into_iter().filter(|member| member.id != self.member);
-        join_all(others.map(ask)).await.into_iter().collect()
     }
 
     /// Verifies a password and issues a token.

@@ -81,30 +81,17 @@ impl Fetcher {
         Ok(answer.lease_time_to_live_response.unwrap_or_default())
     }
 
-    /// `GET /leases`: checks whether the peer has this endpoint. etcd rejects the method, and so do
-    /// versions of `etcd-node` that support leases and users. Earlier ones return 404.
+    /// `GET /leases/batch`, which stock etcd lacks.
     ///
     /// # Errors
     /// See [`FetchError`]. `Status` comes only from a member that is starting, or from a proxy in
     /// front of it.
-    pub async fn serves_leases(&self, url: &str, limit: Duration) -> Result<bool, FetchError> {
-        self.serves(url, "/leases", limit).await
-    }
-
-    /// `GET /leases/batch`, which stock etcd lacks.
-    ///
-    /// # Errors
-    /// As [`Fetcher::serves_leases`].
     pub async fn serves_lease_batches(
         &self,
         url: &str,
         limit: Duration,
     ) -> Result<bool, FetchError> {
-        self.serves(url, "/leases/batch", limit).await
-    }
-
-    async fn serves(&self, url: &str, path: &str, limit: Duration) -> Result<bool, FetchError> {
-        match self.ask(url, path, FetchRequest::get(limit)).await {
+        match self.ask(url, "/leases/batch", FetchRequest::get(limit)).await {
             Err(FetchError::Status { status, .. }) if !status.is_server_error() => {
                 Ok(status != StatusCode::NOT_FOUND)
             }

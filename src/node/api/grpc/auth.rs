@@ -49,8 +49,6 @@ impl AuthService {
             let op = state::v3_op(&request).unwrap_or_default();
             let who = who.inspect_err(|error| self.server.log_denial(op, None, error))?;
             state::validate::names(&request)?;
-            let enables = request.auth_enable.is_some() && !self.server.auth().is_enabled();
-            self.server.all_know_users(enables).await?;
             self.server.propose_as(who.as_ref(), request).await
         };
         let applied = outcome.await.map_err(|error| refuse_as(self.server.version(), &error))?;

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use tonic::Code;
-use wire::etcdserverpb::{AuthEnableRequest, AuthStatusRequest, PutRequest, RangeRequest};
+use wire::etcdserverpb::{AuthStatusRequest, PutRequest, RangeRequest};
 
 use super::{CHEAP, checks::prepare, session::Session};
 use crate::harness::{
@@ -162,15 +162,13 @@ async fn a_snapshot_of_3_5_carries_users_to_ours() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auth_is_enabled_only_when_every_member_answers() -> Result<()> {
+async fn a_member_that_was_down_learns_that_auth_is_enabled() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &[CHEAP]).await?;
     cluster.nodes[2].stop()?;
     cluster.ready().await?;
     let mut session = Session::open(&cluster.nodes[0])?;
-    let refused = prepare(&mut session).await.err().context("it is enabled")?;
-    ensure!(refused.to_string().contains("unhealthy cluster"), "{refused}");
+    prepare(&mut session).await?;
     cluster.nodes[2].start()?;
     cluster.ready().await?;
-    session.api.auth.auth_enable(AuthEnableRequest {}).await?;
     knows(&cluster.nodes[2], "ann", "ann").await.map(drop)
 }
