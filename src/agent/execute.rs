@@ -436,9 +436,6 @@ impl Step<'_> {
                 .map(drop)
                 .map_err(|error| HookError::Local(Box::new(error)));
         }
-        if !self.cluster.control.state().group.understands(3) {
-            return Err(HookError::Unsupported);
-        }
         self.run_task(node, Task::Hook(call)).await?;
         Ok(())
     }

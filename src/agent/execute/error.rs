@@ -29,8 +29,6 @@ pub(crate) enum HookError {
     Local(Box<host::TaskError>),
     #[error(transparent)]
     Remote(#[from] TaskError),
-    #[error("an agent is too old to run hooks; upgrade all agents")]
-    Unsupported,
 }
 
 /// A step did not have its effect.
@@ -140,8 +138,6 @@ pub(crate) enum StepError {
          ({crashed}). Check their logs. To start them with the spec's binary and settings, apply again"
     )]
     OthersCrashed { failure: String, crashed: String },
-    #[error("{failure}; not rolled back: an agent is too old to support rollbacks")]
-    RollbackUnsupported { failure: String },
     #[error("{failure}; the rollback did not finish")]
     RollbackFailed { failure: String, source: Box<Self> },
 }

@@ -224,10 +224,6 @@ impl Step<'_> {
             return Err(failure);
         };
         let failure = ErrorChain(&failure).to_string();
-        // An older agent would start the node with the spec's configuration again.
-        if !self.cluster.control.state().group.understands(3) {
-            return Err(StepError::RollbackUnsupported { failure });
-        }
         self.progress
             .note(format!(
                 "{node}: {}; rolling back to the previous configuration",

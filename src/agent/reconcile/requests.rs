@@ -273,11 +273,6 @@ impl Reconciler {
                     format!("the deadline has passed while waiting: {reason}"),
                 )
             }
-            (StepOutcome::Over(GoalOutcome::Postponed, reason), _)
-                if !state.group.understands(3) =>
-            {
-                StepOutcome::Over(GoalOutcome::Deferred, reason)
-            }
             (outcome, _) => outcome,
         }
     }

@@ -50,10 +50,6 @@ async fn carry_out(
         (Some(_), true) => Entry::Resumed,
         (_, false) => Entry::Paused { reason: request.reason },
     };
-    if !state.group.understands(entry.version()) {
-        let text = "an agent is too old to support pausing; upgrade all agents first";
-        return Ok((Outcome::Refused, text.to_owned()));
-    }
     let paused = match commit_soon_for(cluster, Some(requester), entry).await {
         Ok(state) => state.paused.clone(),
         Err(error) if error.is_not_leader() => return Err(error),
