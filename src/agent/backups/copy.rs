@@ -216,7 +216,7 @@ async fn receive(
     });
     let part = begin.await?;
     let reopen = |offset| resume(cluster, from, &manifest, offset).boxed();
-    let parts = host::resuming(Some(contents(chunks)), reopen, |content, _| Ok(content)).boxed();
+    let parts = host::resuming(Some(contents(chunks)), reopen, Ok).boxed();
     let expected = Some((manifest.stored.sha256.clone(), manifest.stored.bytes));
     let written = host::write_chunks(dirs.disk(), part.clone(), parts, expected, host::STALL_MAX);
     let written = written.boxed().await;

@@ -27,24 +27,17 @@ pub fn decompress_chunk(content: &[u8]) -> io::Result<Bytes> {
     zstd::bulk::decompress(content, CHUNK_BYTES_MAX).map(Bytes::from)
 }
 
-/// An agent that does not compress also ignores the offset.
-pub(crate) fn image_content(chunk: ImageChunk, is_resumed: bool) -> Result<Bytes, BoxError> {
-    if chunk.is_compressed {
-        return Ok(decompress_chunk(&chunk.content)?);
-    }
-    if is_resumed {
-        return Err("the transfer was interrupted, and that agent is too old to resume it".into());
-    }
-    Ok(chunk.content)
+/// A request with an offset always gets compressed chunks.
+pub(crate) fn image_content(ImageChunk { content, .. }: ImageChunk) -> Result<Bytes, BoxError> {
+    Ok(decompress_chunk(&content)?)
 }
 
 /// The content of a remote file. `open` requests it from an offset, and is called again after an
 /// interruption. `first` is the result of its first call, if the caller has made that.
-/// `decode` is told whether its chunk is the first after an interruption.
 pub fn resuming<C, S, F>(
     first: Option<S>,
     open: impl Fn(u64) -> F,
-    decode: fn(C, bool) -> Result<Bytes, BoxError>,
+    decode: fn(C) -> Result<Bytes, BoxError>,
 ) -> impl Stream<Item = Result<Bytes, BoxError>>
 where
     S: Stream<Item = Result<C, BoxError>> + Unpin,
@@ -53,7 +46,6 @@ where
     stream::try_unfold((open, first, 0_u64), move |(open, mut chunks, offset)| async move {
         let started = Instant::now();
         loop {
-            let is_resumed = chunks.is_none() && offset > 0;
             let opened = match chunks.take() {
                 Some(chunks) => Ok(chunks),
                 None => open(offset).await,
@@ -64,7 +56,7 @@ where
             };
             let (content, rest) = match next {
                 Ok(None) => return Ok(None),
-                Ok(Some((chunk, rest))) => (decode(chunk, is_resumed)?, rest),
+                Ok(Some((chunk, rest))) => (decode(chunk)?, rest),
                 Err(error) if started.elapsed() >= RESUME_MAX => return Err(error),
                 Err(_) => {
                     sleep(RETRY_DELAY).await;
@@ -84,20 +76,19 @@ mod tests {
     use super::*;
 
     /// Downloads from a sender whose connection fails after each byte.
-    async fn download(is_compressed: bool) -> Result<Vec<Bytes>, BoxError> {
+    async fn download() -> Result<Vec<Bytes>, BoxError> {
         let open = |offset| async move {
             let byte = [u8::try_from(offset)?];
-            let content = if is_compressed { compress_chunk(&byte)? } else { vec![0].into() };
-            let chunks = [Ok(ImageChunk { content, is_compressed }), Err("reset".into())];
+            let content = compress_chunk(&byte)?;
+            let chunks = [Ok(ImageChunk { content, is_compressed: true }), Err("reset".into())];
             Ok(stream::iter(chunks).take(if offset < 2 { 2 } else { 1 }))
         };
         resuming(None, open, image_content).try_collect().await
     }
 
     #[tokio::test]
-    async fn a_download_resumes_at_its_offset_unless_the_sender_ignores_that() {
-        assert_eq!(download(true).await.unwrap().concat(), [0, 1, 2]);
-        download(false).await.unwrap_err();
+    async fn a_download_resumes_at_its_offset() {
+        assert_eq!(download().await.unwrap().concat(), [0, 1, 2]);
     }
 
     #[test]
