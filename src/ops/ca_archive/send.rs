@@ -26,7 +26,7 @@ use crate::{
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// The agents check a destination again after each change or backup, so a warning may be outdated
 /// for this long.
-const WARNING_MAX: Duration = Duration::from_secs(5);
+const WARNING_MAX: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
