@@ -42,7 +42,6 @@ const FIXED_TEXTS: &[&str] = &[
     "took too long",
     "user add app",
     "watch was canceled",
-    "which only a newer build understands",
 ];
 
 /// The phrases that the manager may search for, because they reach it only as text: from etcd, ssh,

@@ -63,7 +63,7 @@ pub(crate) async fn list(
             match reported {
                 Ok(archives) => found.extend(archives),
                 Err(status) => {
-                    unreachable.push(UnreachableHost { host, reason: connection::reason(&status) })
+                    unreachable.push(UnreachableHost { host, reason: connection::reason(&status) });
                 }
             }
         }

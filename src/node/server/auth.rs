@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use port::admission::Origin;
 use semver::Version;
-use state::{ApiError, Auth, AuthEvent, Identity, Response};
+use state::{ApiError, Auth, AuthEvent, Identity, Member, Response};
 use wire::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, AuthenticateResponse,
     InternalAuthenticateRequest, InternalRaftRequest, ResponseHeader,

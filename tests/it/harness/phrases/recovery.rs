@@ -46,10 +46,6 @@ pub(crate) fn start_agent_on(host: impl Display) -> String {
     format!("- start the agent on {host}")
 }
 
-pub(crate) fn from_log_of(node: impl Display) -> String {
-    format!("from the log of {node}")
-}
-
 pub(crate) fn from_snapshot(path: impl Display) -> String {
     format!("from snapshot {path}")
 }

@@ -11,7 +11,7 @@ use crate::{
     harness::{
         cluster::Cluster,
         ctl, http,
-        manager::{self, Managed},
+        manager::Managed,
         oracle::{self, Kind, Version},
         phrases::update,
         ports::Port,

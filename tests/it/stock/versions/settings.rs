@@ -145,7 +145,7 @@ fn upgrading_the_manager_restarts_no_node() -> Result<()> {
     let applied = managed.run_program(&released, &["apply", "cluster.toml"], &[])?;
     ensure!(applied.code == 0, "{applied:?}");
     let status = managed.run_program(&released, &["status", "--output", "json"], &[])?;
-    let status: serde_json::Value = serde_json::from_str(&status.out)?;
+    let status: Value = serde_json::from_str(&status.out)?;
     let agent = i32::try_from(status["agent"]["pid"].as_i64().context("the agent's pid")?)?;
     manager::kill_all(&[(agent, String::new())]);
 
