@@ -273,11 +273,10 @@ fn keygen(out: &Path, disk: &dyn Disk, ui: &mut Ui) -> Result<Outcome, Failure> 
 
 /// Returns a description of the exported state.
 async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Result<String, Failure> {
-    let served = if export.selector.is_latest() && export.source.from.is_none() {
-        Box::pin(latest::served_revision(&export.source)).await
-    } else {
-        None
-    };
+    let mut present = latest::Present::default();
+    if export.selector.is_latest() && export.source.from.is_none() {
+        present = Box::pin(latest::Present::ask(&export.source)).await.unwrap_or_default();
+    }
     let backups = list_cluster_backups(&export.source, environment, ui).await?;
     let now = environment.clock.wall();
     let request = PointRequest {
@@ -291,7 +290,8 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         let (disk, revision, out) = (&*environment.disk, point.state.revision, &export.out);
         unmanaged_export::check(point.manifest, out, members)?;
         latest::refuse_loss(&backups, &export.selector, point.manifest.id)?;
-        if served.is_none_or(|served| served > revision) {
+        present.refuse_earlier_epoch(point.manifest.id)?;
+        if present.revision.is_none_or(|served| served > revision) {
             latest::confirm(&backups, &export.selector, point, false, ui)?;
         }
         if !out.exists() {

@@ -67,9 +67,50 @@ pub fn confirm(
     Err(Failure::new(REFUSED, format!("nothing was changed: {danger}")).with_remedy(remedy))
 }
 
-/// The revision of a cluster that has a quorum. No location can have a later state.
-pub async fn served_revision(source: &BackupSource) -> Option<i64> {
-    let mut agent = Box::pin(audit::find_agent(&source.spec_file, &source.agent_options)).await?;
-    let status = connect::status(&mut agent).await.ok().filter(|it| it.quorum.tolerance >= 0)?;
-    status.members.iter().filter_map(|member| member.revision).max()
+/// What the agents know of the cluster's present state.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Present {
+    epoch: u64,
+    /// Known only with a quorum. No location can have a later state.
+    pub revision: Option<i64>,
+}
+
+impl Present {
+    pub async fn ask(source: &BackupSource) -> Option<Self> {
+        let agent = Box::pin(audit::find_agent(&source.spec_file, &source.agent_options));
+        let mut agent = agent.await?;
+        let epoch = connect::lineage(&mut agent).await.ok()??.epoch.get();
+        let status = connect::status(&mut agent).await.ok().filter(|it| it.quorum.tolerance >= 0);
+        let revision = status.and_then(|it| it.members.iter().filter_map(|it| it.revision).max());
+        Some(Self { epoch, revision })
+    }
+
+    /// Refuses a backup that may hold the state that a restore or recovery has discarded.
+    pub fn refuse_earlier_epoch(self, selected: BackupId) -> Result<(), Failure> {
+        if selected.epoch >= self.epoch {
+            return Ok(());
+        }
+        let danger = format!(
+            "the latest backup, {selected}, predates the last recovery or restore, and may hold the state that it discarded"
+        );
+        let remedy = "run `etcd-manager backup create` first, or select a state from `etcd-manager backup list` with --revision or --id";
+        Err(Failure::new(REFUSED, format!("nothing was written: {danger}"))
+            .with_remedy(Remedy::manual(remedy)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_of_an_earlier_epoch_is_not_the_latest_state() {
+        let (present, id) = (Present { epoch: 2, revision: None }, |epoch| BackupId {
+            epoch,
+            revision: 9,
+            at_s: 5,
+        });
+        assert_eq!(present.refuse_earlier_epoch(id(1)).unwrap_err().code, REFUSED);
+        present.refuse_earlier_epoch(id(2)).unwrap();
+    }
 }
