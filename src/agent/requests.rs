@@ -459,9 +459,11 @@ pub(crate) fn accepts(cluster: &AgentContext, spec: &ClusterSpec) -> Result<(), 
                 .permits_hook(&hook.program, &group.file.host)
                 .map_err(SpecRefusal::NotAllowed)?;
         }
-        let allow = group.file.allow.after(cluster.spec().ok().flatten().as_deref());
+        let (allow, applied) = (&group.file.allow, cluster.spec().ok().flatten());
         for node in spec.nodes.iter().filter(|node| node.host == group.file.host) {
-            allow.permits(spec, node).map_err(SpecRefusal::NotAllowed)?;
+            allow
+                .permits_change(applied.as_deref(), spec, node)
+                .map_err(SpecRefusal::NotAllowed)?;
         }
     }
     let (own, current) = (cluster.host.name(), cluster.spec().ok().flatten());

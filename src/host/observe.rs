@@ -268,10 +268,12 @@ fn committed_paths(host: &Host, name: &str, process: &NodeState) -> Option<DataP
 /// Removes facts about directories that `agent.toml` does not allow.
 fn hide(facts: &mut HostFacts, spec: &ClusterSpec, host: &Host) {
     let Some((allow, _)) = host.desired.rules() else { return };
-    let allow = allow.after(host.spec().ok().flatten().as_deref());
+    let applied = host.spec().ok().flatten();
     for observed in &mut facts.nodes {
         let node = spec.node(&observed.name);
-        if let Some(Err(reason)) = node.map(|node| allow.permits(spec, node)) {
+        if let Some(Err(reason)) =
+            node.map(|node| allow.permits_change(applied.as_deref(), spec, node))
+        {
             observed.data_dir = Fact::Unknown(reason);
             (observed.storage, observed.bad_certificates, observed.compatibility) =
                 (None, None, None);

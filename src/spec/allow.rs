@@ -66,8 +66,7 @@ impl Allow {
     /// The limits for a spec that would replace `applied`. Once the nodes have given up root, a new
     /// spec must not regain it through an omitted key. Such a key then allows only the usual paths,
     /// and what `applied` uses.
-    #[must_use]
-    pub fn after(&self, applied: Option<&ClusterSpec>) -> Self {
+    fn after(&self, applied: Option<&ClusterSpec>) -> Self {
         let mut allow = self.clone();
         let Some(applied) = applied else { return allow };
         let Some(user) = applied.user.as_ref().filter(|it| *it != "root") else { return allow };
@@ -75,10 +74,11 @@ impl Allow {
             (DATA_ROOTS.map(PathBuf::from).to_vec(), FILE_ROOTS.map(PathBuf::from).to_vec());
         let mut variables = Vec::new();
         roots.push(applied.dir.clone());
+        roots.extend(backup_dirs(applied).cloned());
         for node in &applied.nodes {
             let used = RequiredResources::of_spec(applied, node);
             roots.extend(used.dirs.into_iter().chain(used.written.into_iter().flatten()));
-            files.extend(used.read);
+            files.extend(files_read(applied, node));
             variables.extend(used.variables);
         }
         allow.users.get_or_insert_with(|| vec![user.clone()]);
@@ -86,6 +86,25 @@ impl Allow {
         allow.files.get_or_insert(files);
         allow.environment.get_or_insert(variables);
         allow
+    }
+
+    /// Checks a spec that would replace `applied`, for one of its nodes. That includes the paths
+    /// which the agent uses itself, unless their key is set: those are checked at each use.
+    pub fn permits_change(
+        &self,
+        applied: Option<&ClusterSpec>,
+        spec: &ClusterSpec,
+        node: &NodeSpec,
+    ) -> Result<(), String> {
+        let allow = self.after(applied);
+        allow.permits(spec, node)?;
+        if allow.data_roots != self.data_roots {
+            backup_dirs(spec).try_for_each(|dir| allow.permits_backup(dir, &node.host))?;
+        }
+        if allow.files != self.files {
+            files_read(spec, node).iter().try_for_each(|it| allow.permits_read(it, &node.host))?;
+        }
+        Ok(())
     }
 
     /// Checks that this host may serve the cluster with this name.
@@ -248,6 +267,10 @@ impl Allow {
         }
         Err(refusal(&format!("user {name}"), "users", host))
     }
+}
+
+fn backup_dirs(spec: &ClusterSpec) -> impl Iterator<Item = &PathBuf> {
+    spec.backup.iter().flat_map(|backup| backup.to.iter().chain(&backup.scratch))
 }
 
 fn is_no_link(archive: &Path) -> Result<(), String> {

@@ -265,9 +265,9 @@ fn an_omitted_key_does_not_let_a_later_spec_regain_root() {
     let host = Host::new();
     let (applied, node) = host.spec();
     let omitted = Allow::default();
-    let limited = omitted.after(Some(&applied));
-    assert_eq!(limited.permits(&applied, &node), Ok(()));
-    let changes: [fn(&mut ClusterSpec, &mut NodeSpec); 4] = [
+    assert_eq!(omitted.permits_change(Some(&applied), &applied, &node), Ok(()));
+    let changes: [fn(&mut ClusterSpec, &mut NodeSpec); 5] = [
+        |spec, _| spec.backup.as_mut().unwrap().to.push("/etc/cron.d".into()),
         |spec, _| spec.user = Some("root".to_owned()),
         |_, node| node.data_dir = "/etc/cron.d/etcd".into(),
         |_, node| drop(node.environment.insert("LD_PRELOAD".to_owned(), "/x".to_owned())),
@@ -276,8 +276,8 @@ fn an_omitted_key_does_not_let_a_later_spec_regain_root() {
     for change in changes {
         let (mut spec, mut node) = host.spec();
         change(&mut spec, &mut node);
-        assert!(limited.permits(&spec, &node).is_err(), "{node:?}");
-        assert_eq!(omitted.after(None).permits(&spec, &node), Ok(()));
+        assert!(omitted.permits_change(Some(&applied), &spec, &node).is_err(), "{node:?}");
+        assert_eq!(omitted.permits_change(None, &spec, &node), Ok(()));
     }
     assert_eq!(host.allow.after(Some(&applied)), host.allow);
     assert_eq!(omitted.after(Some(&ClusterSpec { user: None, ..applied })), omitted);
