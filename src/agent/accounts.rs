@@ -11,13 +11,10 @@ use plan::{
     Fact, History, Observation, Plan,
     accounts::{AccountState, Input},
 };
-use spec::{ClusterSpec, Goal};
+use spec::{Binary, ClusterSpec, Goal};
 
 use self::read::Purpose;
-use crate::{cluster::AgentContext, hosts};
-
-/// The entry version of the first release whose `etcd-node` ends the watches of removed users.
-const ENDS_WATCHES: u32 = 18;
+use crate::cluster::AgentContext;
 
 /// Whether the goal includes users and roles. An automatic repair changes them only to open a cluster
 /// that waits for them.
@@ -68,13 +65,15 @@ pub(crate) async fn extend(
 pub(crate) async fn record(
     cluster: &AgentContext,
     spec: &ClusterSpec,
+    observation: &Observation,
     accounts: Option<&AccountState>,
 ) -> Result<(), ControlError> {
     let state = cluster.control.state();
-    let is_enabled = accounts.is_some_and(|it| it.enabled);
+    let is_ready =
+        accounts.is_some_and(|it| it.enabled) && observation.bad_password_file().is_none();
     // A recovery ends the wait itself, after its last change.
     let awaits_auth = state.accounts.awaits_auth && state.recovery.is_none();
-    if awaits_auth && (is_enabled || spec.accounts.enabled != Some(true)) {
+    if awaits_auth && (is_ready || spec.accounts.enabled != Some(true)) {
         cluster.commit_as_leader(Entry::AuthAwaited { awaited: false }).await?;
     }
     let mut declared = state.accounts.declared.clone();
@@ -86,21 +85,28 @@ pub(crate) async fn record(
         declared.roles.extend(spec.accounts.roles.keys().map(|name| (name.clone(), None)));
     }
     if declared != state.accounts.declared {
-        cluster.commit_as_leader(Entry::Accounts { declared }).await?;
+        cluster.commit_as_leader(Entry::Accounts { declared, open_watches: Vec::new() }).await?;
     }
     Ok(())
 }
 
-/// The warning after a removal of access, unless authentication is known to be disabled.
-pub(crate) async fn remaining_watches(
+/// Records the stock members that need a restart, before access is withdrawn. An interrupted command
+/// therefore leaves the rest to the next one.
+pub(crate) async fn record_withdrawal(
     cluster: &AgentContext,
     spec: &ClusterSpec,
-) -> Option<String> {
-    let observation = hosts::observe(cluster, spec).await;
-    let has_older_agents = cluster.control.all_understand(ENDS_WATCHES).await.is_err();
-    let text = plan::sessions::remaining_watches(&observation, has_older_agents)?;
-    let state = Box::pin(read::read(cluster, spec, &observation, Purpose::Change)).await;
-    state.ok().is_none_or(|it| it.enabled).then_some(text)
+) -> Result<(), ControlError> {
+    let state = cluster.control.state();
+    let (stopped, record) = (state.stopped(), &state.accounts);
+    let stock = spec.nodes.iter().filter(|node| node.binary != Binary::InTree);
+    let mut open_watches = Vec::from_iter(stock.map(|node| node.name.clone()));
+    open_watches.retain(|node| !stopped.contains(node) && !record.open_watches.contains(node));
+    let is_enabled = cluster.accounts.lock().as_ref().is_none_or(|it| it.state.enabled);
+    if is_enabled && !open_watches.is_empty() {
+        let declared = record.declared.clone();
+        cluster.commit_as_leader(Entry::Accounts { declared, open_watches }).await?;
+    }
+    Ok(())
 }
 
 /// The note about the logins that a plan ends, if the cluster is known to use authentication.

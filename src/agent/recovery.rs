@@ -145,6 +145,7 @@ pub(crate) async fn evidence(
         restores: request.restores,
         has_v2_keys: request.has_v2_keys,
         serves: observation.members.known().is_some(),
+        users_obstacle: observation.bad_password_file().map_or_default(|it| it.text),
     })
 }
 

@@ -1,12 +1,13 @@
 //! Finishes the withdrawal of access by an edit of the spec, as `user remove` does for its argument.
 
 use base::certificates::HolderRole;
+use host::problem::ProblemCode;
 use ops::{
-    certificates,
+    certificates, connect,
     outcome::Failure,
     reporter::{Output, Reporter},
 };
-use spec::ClusterSpec;
+use spec::{Binary, ClusterSpec};
 use tonic::transport::Channel;
 use wire::agentpb::{CertificatesRequest, SpecResponse, UsersRequest, agent_client::AgentClient};
 
@@ -23,9 +24,8 @@ pub(crate) async fn withdraw_access(
     ui: &mut Ui,
 ) -> Result<(), Failure> {
     let Ok(before) = spec::parse(before.source.as_ref(), &before.text) else { return Ok(()) };
-    let changes = plan::account_changes(&before.spec.accounts, &spec.accounts);
-    let names = |kind| changes.iter().filter(move |it| it.0 == kind).map(|it| it.1.to_owned());
-    let mut removed = Vec::from_iter(names("delete-user"));
+    let mut removed = Vec::from_iter(before.spec.accounts.users.into_keys());
+    removed.retain(|name| !spec.accounts.users.contains_key(name));
     if !removed.is_empty() {
         // The agents keep a user that the manager needs.
         let answer = agent.users(UsersRequest {}).await?.into_inner();
@@ -52,10 +52,15 @@ pub(crate) async fn withdraw_access(
             serials.iter().for_each(|serial| ui.error(&revoke::line(name, serial)));
         }
     }
-    let reduced = names("revoke-role").chain(names("revoke").map(|role| format!("role {role}")));
-    removed.extend(reduced.filter(|_| spec.accounts.enabled != Some(false)));
-    if removed.is_empty() {
+    // The agents also remember a reduction by an earlier apply that was interrupted.
+    let holders = if !removed.is_empty() {
+        removed.join(", ")
+    } else if spec.nodes.iter().any(|node| node.binary != Binary::InTree)
+        && connect::status(agent).await.is_ok_and(|it| it.has(&ProblemCode::OpenWatches))
+    {
+        "the users who have lost permissions".to_owned()
+    } else {
         return Ok(());
-    }
-    Box::pin(close_connections(agent, spec, &removed.join(", "), output, ui)).await
+    };
+    Box::pin(close_connections(agent, spec, &holders, output, ui)).await
 }

@@ -59,7 +59,7 @@ pub(crate) async fn close_connections(
         Err(failure) => failure.text,
     };
     Err(Failure::failed(format!(
-        "the access of {holder} is withdrawn, but its open connections to stock etcd are not closed: {cause}\n\
+        "the access is withdrawn, but stock etcd has not closed the connections of {holder}: {cause}\n\
          Once `etcd-manager status` reports every member healthy, run `etcd-manager restart --all`"
     )))
 }

@@ -92,7 +92,13 @@ pub enum Entry {
     /// cluster has already started without this entry. Since version 10.
     RestoreAwaited,
     /// Replaces the record of declared users and roles. Since version 15.
-    Accounts { declared: spec::accounts::Declared },
+    Accounts {
+        declared: spec::accounts::Declared,
+        /// The nodes whose open watches will outlast the next withdrawal of access. An agent of 1.3
+        /// ignores them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        open_watches: Vec<String>,
+    },
     /// The prepared cluster must not admit clients until its authentication is enabled, or now may.
     /// Since version 15.
     AuthAwaited { awaited: bool },

@@ -58,10 +58,12 @@ impl Input<'_> {
         let state =
             self.state.known().or_else(|| (is_new && !plan.steps.is_empty()).then_some(&empty));
         let is_confined = self.observation.is_confined(self.spec);
+        let bad_file = self.observation.bad_password_file();
+        let opens = is_confined && bad_file.is_none() && state.is_some_and(|it| it.enabled);
         if is_confined {
-            open_if(state.is_some_and(|it| it.enabled), plan);
+            open_if(opens, plan);
         }
-        if let Some(problem) = self.bad_password_file().or_else(|| self.locks_manager_out(state?)) {
+        if let Some(problem) = bad_file.or_else(|| self.locks_manager_out(state?)) {
             let kind = if repairs || self.history.is_started {
                 NoteKind::Blocked
             } else {
@@ -90,7 +92,7 @@ impl Input<'_> {
             changes.push((AccountChange::Disable, "every client can then read and write all keys"));
         }
         let obstacle = self.unchecked_credentials().filter(|_| enables && plan.steps.is_empty());
-        self.insert(plan, if is_new || repairs { plan.steps.len() } else { 0 }, changes);
+        self.insert(plan, if is_new && !opens || repairs { plan.steps.len() } else { 0 }, changes);
         if enables && obstacle.is_none() {
             let reason =
                 if is_new || is_confined { "the spec enables it" } else { REFUSES_CLIENTS };
@@ -132,26 +134,6 @@ impl Input<'_> {
         };
         users.insert(ROOT);
         users
-    }
-
-    fn bad_password_file(&self) -> Option<Note> {
-        let mut first = BTreeMap::new();
-        for (host, found) in &self.observation.credentials {
-            let host = if host.is_empty() { "this machine" } else { host };
-            for (user, checksum) in found.iter().flat_map(|it| &it.passwords) {
-                let (other, expected) = *first.entry(user).or_insert((host, checksum));
-                let text = match checksum {
-                    Err(why) => format!("cannot read the password of user {user} on {host}: {why}"),
-                    Ok(_) if checksum == expected => continue,
-                    Ok(_) => {
-                        format!("the password files of user {user} differ on {other} and {host}")
-                    }
-                };
-                let remedy = "put the same file on every host, for example with `etcd-manager apply --ssh root --copy FILE`";
-                return Some(note(NoteKind::Blocked, None, text, remedy));
-            }
-        }
-        None
     }
 
     /// R20: the manager must have a working user under the new spec, from the moment that it is recorded.
@@ -226,6 +208,29 @@ fn open_if(has_auth: bool, plan: &mut Plan) {
 }
 
 impl Observation {
+    /// The note for a password file that a host cannot read, or that differs between hosts. No user is
+    /// changed meanwhile.
+    #[must_use]
+    pub fn bad_password_file(&self) -> Option<Note> {
+        let mut first = BTreeMap::new();
+        for (host, found) in &self.credentials {
+            let host = if host.is_empty() { "this machine" } else { host };
+            for (user, checksum) in found.iter().flat_map(|it| &it.passwords) {
+                let (other, expected) = *first.entry(user).or_insert((host, checksum));
+                let text = match checksum {
+                    Err(why) => format!("cannot read the password of user {user} on {host}: {why}"),
+                    Ok(_) if checksum == expected => continue,
+                    Ok(_) => {
+                        format!("the password files of user {user} differ on {other} and {host}")
+                    }
+                };
+                let remedy = "put the same file on every host, for example with `etcd-manager apply --ssh root --copy FILE`";
+                return Some(note(NoteKind::Blocked, None, text, remedy));
+            }
+        }
+        None
+    }
+
     /// Whether stock 3.5 runs alongside an older member, which misreads the passwords in its log entries.
     #[must_use]
     pub fn stores_empty_passwords(&self) -> bool {

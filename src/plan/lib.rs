@@ -64,4 +64,3 @@ pub use observation::{
     RunningProcess, Storage, V2Data, program_not_asked,
 };
 pub use planner::plan;
-pub use risks::account_changes;

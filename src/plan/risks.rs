@@ -193,8 +193,7 @@ pub(crate) fn lowered_retention(old: &BackupSpec, new: &BackupSpec) -> Vec<Risk>
 }
 
 /// Derives changes from the specs alone, because a plan has none while etcd does not answer.
-#[must_use]
-pub fn account_changes<'a>(old: &'a Accounts, new: &Accounts) -> Vec<(&'a str, &'a str)> {
+fn account_changes<'a>(old: &'a Accounts, new: &Accounts) -> Vec<(&'a str, &'a str)> {
     let mut found = Vec::new();
     for (name, user) in &old.users {
         match new.users.get(name) {

@@ -1,27 +1,10 @@
-//! Notes on how a plan affects the logins and watches of connected clients. They apply only
+//! Notes on how a plan affects the logins of connected clients. They apply only
 //! while authentication is enabled.
 
 use crate::{
     action::Plan,
-    observation::{DataFormat, NodeObservation, Observation, Process},
+    observation::{DataFormat, NodeObservation, Observation},
 };
-
-/// A warning to follow a removal of access, if some nodes may not end the affected watches.
-#[must_use]
-pub fn remaining_watches(observation: &Observation, has_older_agents: bool) -> Option<String> {
-    let names = names(observation, |node| match node.process.known() {
-        Some(Process::Running(run)) => {
-            has_older_agents
-                || run.is_binary_replaced
-                || node.format() != Some(DataFormat::EtcdNode)
-        }
-        Some(_) => false,
-        None => true,
-    })?;
-    Some(format!(
-        "warning: open watches on {names} may keep the removed access until a restart, because stock etcd checks only new watches\nUnless this command restarts them next, run: etcd-manager restart --all"
-    ))
-}
 
 /// A note if the plan restarts stock members that have simple tokens.
 #[must_use]
@@ -60,8 +43,6 @@ mod tests {
             node.compatibility = Some(Compatibility { format: Some(format), ..Default::default() });
         }
         let observation = &fixture.observation;
-        assert!(remaining_watches(observation, false).unwrap().contains("on n2 may"));
-        assert!(remaining_watches(observation, true).unwrap().contains("on n1, n2, n3 may"));
         assert!(lost_logins(&restarts, observation).unwrap().contains("on n2, because"));
         assert_eq!(lost_logins(&idle, observation), None);
     }

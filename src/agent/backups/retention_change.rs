@@ -59,7 +59,8 @@ fn losses(files: &Inventory, rules: &[BackupSpec; 2], now_s: u64) -> Option<Stri
     match files.deltas.iter().rfind(|(id, _)| goes(FileId::Delta(*id))) {
         Some((last, _)) => {
             let until = humantime::format_rfc3339_seconds(last.end.taken());
-            Some(format!("{backups} and the deltas up to {until}"))
+            let backups = if count > 0 { format!("{backups} and ") } else { String::new() };
+            Some(format!("{backups}the deltas up to {until}"))
         }
         None => (count > 0).then_some(backups),
     }

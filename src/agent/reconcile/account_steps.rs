@@ -29,7 +29,7 @@ impl Reconciler {
         let (plan, state) =
             accounts::plan(cluster, goal, spec, &observation, &history, Purpose::Change).await;
         if !plan.is_refused() {
-            accounts::record(cluster, spec, state.as_ref()).await?;
+            accounts::record(cluster, spec, &observation, state.as_ref()).await?;
         }
         Ok((plan, observation))
     }
@@ -44,8 +44,6 @@ impl Reconciler {
         plan: &Plan,
     ) -> Result<StepOutcome, ControlError> {
         let until = active.deadline.min(Instant::now() + BATCH_MAX);
-        let revokes = |action: &Action| matches!(action, Action::Auth(it) if it.revokes());
-        let last_revocation = plan.steps.iter().rposition(|step| revokes(&step.action));
         for (at, step) in plan.steps.iter().enumerate() {
             let Action::Auth(change) = &step.action else { break };
             let must_plan = *change == AccountChange::Enable
@@ -64,14 +62,12 @@ impl Reconciler {
                 );
                 return Ok(StepOutcome::Over(GoalOutcome::Failed, reason));
             }
+            if change.revokes() {
+                accounts::record_withdrawal(&self.cluster, spec).await?;
+            }
             let outcome = self.run_step(active, goal, spec, &step.action, &step.reason).await?;
             if !matches!(outcome, StepOutcome::Again) {
                 return Ok(outcome);
-            }
-            if Some(at) == last_revocation
-                && let Some(text) = Box::pin(accounts::remaining_watches(&self.cluster, spec)).await
-            {
-                active.progress.note(text).await;
             }
         }
         Ok(StepOutcome::Again)

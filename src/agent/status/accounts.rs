@@ -1,5 +1,6 @@
 //! The drift of users and roles in the status document. Pure.
 
+use control::ControlState;
 use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy};
 use plan::{AccountChange, Action, Plan, accounts::AccountState};
 use spec::{ClusterSpec, accounts::Login};
@@ -21,6 +22,17 @@ pub(super) fn warning(cluster: &ClusterFacts) -> Option<Problem> {
     let text = "authentication is off although the spec enables it, so every client can read and write all keys";
     let apply = Remedy::run("run", AdvisedCommand::Apply { file: None });
     is_open.then(|| Problem::of_cluster(ProblemCode::AuthenticationOff, text).with_remedy(apply))
+}
+
+/// Warns of the members that must be restarted to end the watches of those who have lost access.
+pub(super) fn open_watches(state: &ControlState, cluster: &ClusterFacts) -> Option<Problem> {
+    let nodes = state.accounts.open_watches.iter().filter(|it| cluster.spec.node(it).is_some());
+    let nodes = Vec::from_iter(nodes.map(String::as_str)).join(", ");
+    let text = format!(
+        "open watches on {nodes} may keep access that was removed, because stock etcd checks only new watches"
+    );
+    let problem = Problem::of_cluster(ProblemCode::OpenWatches, text);
+    (!nodes.is_empty()).then(|| problem.advising("run `etcd-manager restart --all`"))
 }
 
 /// The first declared user that `apply` cannot create, because the hosts lack its password. `None`

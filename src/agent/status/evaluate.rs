@@ -109,7 +109,9 @@ fn find_warnings(
     found.extend(cluster.blocked_client_ports.clone());
     found.extend(loss_warning(state, now_ms));
     found.extend(abort_warning(state, now_ms));
-    found.extend(accounts::warning(cluster));
+    found.extend(
+        accounts::warning(cluster).into_iter().chain(accounts::open_watches(state, cluster)),
+    );
     found.extend(warnings::of_setup(cluster));
     found.extend(add_backups(report, facts, cluster));
     found.extend(warnings::of_members(report));

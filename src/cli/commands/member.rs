@@ -171,6 +171,7 @@ async fn apply_edit(
     let is_kept = |host: &str| desired.nodes.iter().any(|node| node.host == host);
     if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {
         Box::pin(apply_spec::await_departures(&desired, agent_options, ui)).await;
+        ui.error("The removed host keeps its archived data and its backups. Wipe it (docs/handbook/nodes.md)");
         ui.error("A client address is gone. Update clients that list the members, such as Patroni's `hosts` and ETCDCTL_ENDPOINTS in each `etcdctl.env`, from `etcd-manager endpoints`. Their credentials stay valid");
     }
     if is_in_file && code != OK {

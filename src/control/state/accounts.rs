@@ -1,5 +1,7 @@
 //! The record of etcd's users and roles. It holds names only, never a password or its hash.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use spec::accounts::Declared;
 
@@ -12,6 +14,9 @@ pub struct AccountRecord {
     pub awaits_auth: bool,
     /// Whether the request that created such a cluster is still running. Backups wait for it.
     pub is_opening: bool,
+    /// The nodes that have not been stopped since access was withdrawn. Stock etcd checks only new watches.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub open_watches: BTreeSet<String>,
 }
 
 impl AccountRecord {
@@ -21,7 +26,10 @@ impl AccountRecord {
 
     pub(super) fn apply(&mut self, entry: &Entry) {
         match entry {
-            Entry::Accounts { declared } => self.declared.clone_from(declared),
+            Entry::Accounts { declared, open_watches } => {
+                self.declared.clone_from(declared);
+                self.open_watches.extend(open_watches.iter().cloned());
+            }
             Entry::AuthAwaited { awaited } => {
                 self.awaits_auth = *awaited;
                 self.is_opening |= *awaited;

@@ -175,6 +175,11 @@ impl ControlState {
             Task::Move { relocation, .. } if untouched => Some(relocation.from.clone()),
             _ => None,
         };
+        if end.done
+            && matches!(pending.task, Task::Stop { .. } | Task::Fence { .. } | Task::Archive { .. })
+        {
+            self.accounts.open_watches.remove(node);
+        }
         self.tasks.remove(node);
         let record = self.node_mut(node);
         record.last_task = Some(end);

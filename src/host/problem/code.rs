@@ -95,6 +95,7 @@ codes! {
     AutoRecoveryUnavailable = "auto-recovery-unavailable", Warning, Cluster;
     AuthenticationOff = "authentication-off", Warning, Cluster;
     ClientsConfined = "clients-confined", Warning, Cluster;
+    OpenWatches = "open-watches", Warning, Cluster;
     Plaintext = "plaintext", Warning, Cluster;
     OpenPeerPort = "open-peer-port", Warning, Cluster;
     TlsTransition = "tls-transition", Warning, Cluster;

@@ -6,7 +6,11 @@ use tonic::transport::Channel;
 use wire::agentpb::{EvidenceResponse, SpecResponse, agent_client::AgentClient};
 
 use super::{RestoreRequest, source::RestoreSource};
-use crate::{consent::Consent, outcome::Failure, reporter::Reporter};
+use crate::{
+    consent::Consent,
+    outcome::{Failure, REFUSED},
+    reporter::Reporter,
+};
 
 /// How the restored state may grant more access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +31,12 @@ impl Weakening {
             .then_some(Self::LacksAuthOfSpec)
     }
 
+    /// The spec enables again what the restore disables.
+    pub(super) fn under(self, spec: &ClusterSpec) -> Self {
+        let lacks = Self::of_new(spec, None).filter(|_| self == Self::Disables);
+        lacks.unwrap_or(self)
+    }
+
     /// `--allow-weaker-auth` replaces the question.
     pub(crate) fn consent(self) -> Consent<'static> {
         let danger = match self {
@@ -37,13 +47,13 @@ impl Weakening {
                 "this restore may disable authentication or bring back other users, roles and passwords, because it is not known in advance whether its source has authentication enabled"
             }
             Self::Reverts => {
-                "this restore replaces users, roles and passwords with those of the restored state, so deleted users, revoked permissions and old passwords may become valid again, and later ones are lost"
+                "this restore replaces users, roles and passwords with those of the restored state, so deleted users, revoked permissions and old passwords may become valid again, and later ones are lost. Only the users and roles that the spec declares, or has removed, are corrected"
             }
             Self::Unreported => {
                 "this restore may disable authentication or bring back other users, roles and passwords, because the agent cannot read the current ones"
             }
             Self::LacksAuthOfSpec => {
-                "the spec enables authentication, but the data is not known to have it enabled, so every client that reaches a member can read and write all keys until this command has created the spec's users and enabled it"
+                "the spec enables authentication, but the data is not known to have it enabled, so the spec's users are added to those of the data, and authentication is then enabled. Until then, any client that reaches a member, normally only on loopback, can read and write all keys"
             }
         };
         Consent { danger, options: &["--allow-weaker-auth"] }
@@ -151,12 +161,20 @@ pub(super) fn of_existing_cluster(
     found: &EvidenceResponse,
     lineage: Option<&Lineage>,
     catalog: &Catalog,
-) -> Option<Weakening> {
+) -> Result<Option<Weakening>, Failure> {
     let current = Access::of_cluster(found, lineage, catalog);
     let current = current.or_else(|| Access::of_latest(catalog));
     let weakening = current.and_then(|it| compare(&it, &Access::of_source(source)));
     let is_unreported = found.serves && found.auth_enabled.is_none();
-    weakening.or_else(|| is_unreported.then_some(Weakening::Unreported))
+    let weakening = weakening.or_else(|| is_unreported.then_some(Weakening::Unreported));
+    if weakening.is_some() && !found.users_obstacle.is_empty() {
+        let text = format!(
+            "nothing was changed: the spec's users could not be applied to the restored data: {}. Put the same file on every host, and run this command again",
+            found.users_obstacle
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    Ok(weakening)
 }
 
 fn compare(current: &Access, restored: &Access) -> Option<Weakening> {

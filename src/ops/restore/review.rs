@@ -116,11 +116,11 @@ impl<'a> Job<'a> {
                     reporter.error(BACKUP_NOT_CHECKED);
                 }
                 Box::pin(self.confirm_v2_removal(source, agent, found.serves, reporter)).await?;
-                access::of_existing_cluster(source, &found, lineage.as_ref(), &backups.catalog)
+                access::of_existing_cluster(source, &found, lineage.as_ref(), &backups.catalog)?
             }
             None => access::of_new_cluster(source, spec, &backups.catalog),
         };
-        weakening.map_or(Ok(()), |it| it.confirm(arguments, reporter))?;
+        weakening.map_or(Ok(()), |it| it.under(spec).confirm(arguments, reporter))?;
         Ok((snapshot, weakening.is_some()))
     }
 

@@ -32,7 +32,7 @@ fn append(hosts: &Hosts, tables: &str) -> Result<()> {
 }
 
 /// Runs a command while a client with a certificate but no user keeps trying to write.
-fn run_against_a_stranger(hosts: &Hosts, command: &[&str]) -> Result<()> {
+fn run_against_a_stranger(hosts: &Hosts, command: &[&str], code: i32) -> Result<()> {
     let running = hosts.run_in_background(command);
     while !running.is_finished() {
         let put = hosts.etcdctl_as(
@@ -43,14 +43,14 @@ fn run_against_a_stranger(hosts: &Hosts, command: &[&str]) -> Result<()> {
         ensure!(put.code != 0, "a client without a user could write");
     }
     let output = joined(running)?;
-    ensure!(output.code == 0, "{output:?}");
+    ensure!(output.code == code, "{output:?}");
     ensure!(hosts.succeed(&["ctl", "get", "early"])?.is_empty());
     Ok(())
 }
 
 fn create(server: Kind) -> Result<Hosts> {
     let hosts = Hosts::initialized_with(Profile::of(server), &["--auth"])?;
-    run_against_a_stranger(&hosts, &["apply"])?;
+    run_against_a_stranger(&hosts, &["apply"], 0)?;
     expect(&hosts, "user add web --prefix /web/", 0, "grant read-write on prefix \"/web/\"")?;
     Ok(hosts)
 }
@@ -122,12 +122,16 @@ fn applications_are_confined(server: Kind) -> Result<()> {
     let restarted = old.iter().zip(running()?).filter(|(old, new)| **old != *new).count();
     assert_eq!(restarted, if server == Kind::Ours { 0 } else { 3 }, "only a restart ends watches");
     expect(&hosts, "ctl role get db", 1, "not found")?;
+    let restore = save_open_snapshot(&hosts)?;
+    write(17, "other")?;
+    expect(&hosts, &restore.join(" "), 5, "differ")?;
+    write(17, "hush-2")?;
+    run_against_a_stranger(&hosts, &restore, 0)?;
     // A host has no CA, but knows the certificate.
     let removed = hosts.run_at(15, &["user", "remove", "web"])?;
     ensure!(removed.code == 0 && removed.out.contains("revoked  web"), "{removed:?}");
     expect(&hosts, "user add web --role web", 5, "--renew")?;
     expect(&hosts, "user remove root", 5, "root")?;
-    run_against_a_stranger(&hosts, &save_open_snapshot(&hosts)?)?;
     hosts.shell(
         15,
         &format!("curl -fsS http://{}:2381/metrics | grep etcd_server_has_leader", hosts.host(16)),
@@ -185,10 +189,19 @@ fn soak_access_that_the_spec_has_withdrawn_stays_withdrawn() -> Result<()> {
         let new = pids(&hosts.status_of(15)?)?;
         assert_eq!(old == new, server == Kind::Ours, "only a restart ends watches");
 
+        // A command that does not restart the members leaves that to the next apply.
+        expect(&hosts, "ctl role grant-permission web read /secret", 0, "")?;
+        expect(&hosts, "user add db --prefix /db/", 0, "revoke")?;
+        let warns = || hosts.run(&["status"]).map(|it| it.out.contains("[open-watches]"));
+        assert_eq!(warns()?, server != Kind::Ours);
+        expect(&hosts, "apply", 0, "")?;
+        assert_eq!(new == pids(&hosts.status_of(15)?)?, server == Kind::Ours);
+        ensure!(!warns()?);
+
         // The agents need no third host to apply the users before they admit clients.
         hosts.power_off(17)?;
         until_blocking(SOON, "etcd has a leader", || expect(&hosts, "user list", 0, "web"))?;
-        run_against_a_stranger(&hosts, &restore)?;
+        run_against_a_stranger(&hosts, &restore, 6)?;
         expect(&hosts, "ctl --client web put /new/a one", 0, "OK")?;
         expect(&hosts, "ctl --client web put /web/a one", 1, "permission denied")?;
     }
@@ -268,7 +281,6 @@ fn soak_credentials_are_restored_reset_and_rotated() -> Result<()> {
         let applied = hosts.run(&["apply", "--revert"])?;
         let text = format!("{}{}", applied.out, applied.err);
         ensure!(applied.code == 0 && text.contains("delete user db"), "{text}");
-        ensure!(text.contains(access::WATCHES_REMAIN) == (server != Kind::Ours), "{text}");
         fs::write(hosts.spec(), current)?;
         // A new user of that name must not inherit the certificate.
         ensure!(hosts.run(&["user", "add", "db"])?.code == 5);

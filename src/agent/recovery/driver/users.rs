@@ -52,7 +52,7 @@ impl RecoveryDriver {
         let found =
             accounts::extend(&cluster, spec, observation, &history, Purpose::Change, &mut plan)
                 .await;
-        accounts::record(&cluster, spec, found.as_ref()).await?;
+        accounts::record(&cluster, spec, observation, found.as_ref()).await?;
         let progress = ProgressSender::to_log();
         for (at, step) in plan.steps.iter().enumerate() {
             let Action::Auth(change) = &step.action else { continue };
@@ -74,7 +74,9 @@ impl RecoveryDriver {
         // Only a cluster with authentication refuses the manager.
         let is_enabled = found.is_some_and(|it| it.enabled)
             || matches!(observation.missing_rights, Some(Fact::Known(_)));
-        if is_enabled || spec.accounts.enabled != Some(true) {
+        if is_enabled && observation.bad_password_file().is_none()
+            || spec.accounts.enabled != Some(true)
+        {
             cluster.commit_as_leader(Entry::AuthAwaited { awaited: false }).await?;
             return Ok(Next::Again);
         }

@@ -82,7 +82,6 @@ pub(crate) fn password_unreadable(
 }
 
 pub(crate) const USER_RETURNED: &str = "is back after a restore";
-pub(crate) const WATCHES_REMAIN: &str = "may keep the removed access";
 pub(crate) const LOGINS_END: &str = "must log in again";
 pub(crate) const WOULD_LOCK_OUT: &str = "no user with the role `root`";
 pub(crate) const RESERVED_HOST: &str = "is reserved for cluster";

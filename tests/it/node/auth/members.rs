@@ -169,6 +169,5 @@ async fn a_member_that_was_down_learns_that_auth_is_enabled() -> Result<()> {
     let mut session = Session::open(&cluster.nodes[0])?;
     prepare(&mut session).await?;
     cluster.nodes[2].start()?;
-    cluster.ready().await?;
     knows(&cluster.nodes[2], "ann", "ann").await.map(drop)
 }
