@@ -1,243 +1,135 @@
-//! Identifies callers, handles logins and hashes passwords. `state::Auth` checks permissions: at
-//! apply time for requests that go through the log, and at request time for the rest.
+//! Authentication tokens. [`Credentials`] reads them from request metadata, [`Tokens`] issues and
+//! verifies them, and [`AuthSettings`] holds the `--auth-token` configuration. Authorization is
+//! done by `state::Auth`.
+//!
+//! Types that hold a token, password or key redact it in their `Debug` output.
 
-use std::sync::Arc;
+mod credentials;
+#[cfg(test)]
+mod fuzz;
+mod jwt;
+mod log;
+mod login;
+pub(crate) mod saved;
+mod settings;
+mod simple;
 
-use port::admission::Origin;
-use semver::Version;
-use state::{ApiError, Auth, AuthEvent, Identity, Member, Response};
-use wire::etcdserverpb::{
-    AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, AuthenticateResponse,
-    InternalAuthenticateRequest, InternalRaftRequest, ResponseHeader,
+pub(crate) use self::{credentials::Credentials, login::salt, simple::issue as simple_token};
+pub use self::{
+    jwt::Jwt,
+    settings::{AuthSettings, TokenKind},
 };
 
-use super::{Server, propose::mismatch};
-use crate::auth::{self, Credentials, Tokens};
+use std::{sync::Arc, time::Instant};
 
-/// Maximum attempts of a login that races with changes to users.
-const LOGIN_ROUNDS_MAX: usize = 8;
+use state::{ApiError, Auth, AuthEvent, Identity};
 
-impl Server {
-    /// Users, roles and permissions.
-    pub fn auth(&self) -> &Arc<Auth> {
-        &self.accounts.auth
+use self::{log::AccessLog, login::Hasher, simple::SimpleTokens};
+
+/// The server's authentication state: the auth store, the token provider and the password hasher.
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) tokens: Tokens,
+    pub(crate) hasher: Hasher,
+    pub(crate) log: AccessLog,
+}
+
+impl Accounts {
+    pub(crate) fn new(settings: &AuthSettings, auth: &Arc<Auth>, cores: usize) -> Self {
+        let (auth, tokens) = (Arc::clone(auth), Tokens::new(settings));
+        Self { auth, tokens, hasher: Hasher::new(cores), log: AccessLog::default() }
+    }
+}
+
+/// This member's token provider.
+#[derive(Debug)]
+pub(crate) enum Tokens {
+    /// Password login is disabled. Client certificates can still identify users.
+    None,
+    Simple(SimpleTokens),
+    Jwt(Arc<Jwt>),
+}
+
+impl Tokens {
+    fn new(settings: &AuthSettings) -> Self {
+        match &settings.tokens {
+            TokenKind::None => Self::None,
+            TokenKind::Simple => Self::Simple(SimpleTokens::new(settings.token_ttl)),
+            TokenKind::Jwt(jwt) => Self::Jwt(Arc::clone(jwt)),
+        }
     }
 
-    /// Identifies the caller by token, or else by client certificate. Returns `None` if auth is
-    /// disabled or the request has neither.
+    /// Generates the random prefix of a simple token, for an Authenticate entry.
+    ///
+    /// # Errors
+    /// The system's random number generator failed.
+    pub(crate) fn prefix(&self) -> Result<String, ApiError> {
+        match self {
+            Self::Simple(_) => simple::prefix(),
+            Self::None | Self::Jwt(_) => Ok(String::new()),
+        }
+    }
+
+    /// Updates the tokens after an auth entry is applied, before the client gets its response.
+    pub(crate) fn follow(&self, event: &AuthEvent, now: Instant) {
+        let Self::Simple(tokens) = self else { return };
+        match event {
+            AuthEvent::Enabled => {}
+            AuthEvent::Disabled => tokens.clear(),
+            AuthEvent::UserChanged(user) => tokens.end_of(user),
+            AuthEvent::Authenticated { user, prefix, index, .. } => {
+                tokens.add(user, prefix, *index, now);
+            }
+        }
+    }
+
+    /// Invalidates all simple tokens. Called after installing a leader's snapshot that hides
+    /// changes to users or roles.
+    pub(crate) fn clear(&self) {
+        if let Self::Simple(tokens) = self {
+            tokens.clear();
+        }
+    }
+
+    /// The log index that a member must have applied before it can verify `token`.
     ///
     /// # Errors
     /// `InvalidAuthToken`.
-    pub(crate) async fn identify(
-        &self,
-        credentials: &Credentials,
-    ) -> Result<Option<Identity>, ApiError> {
-        if !self.accounts.auth.is_enabled() {
-            return Ok(None);
+    pub(crate) fn known_from(&self, token: &str) -> Result<u64, ApiError> {
+        match self {
+            Self::Simple(_) => simple::index_of(token).ok_or(ApiError::InvalidAuthToken),
+            Self::None => Err(ApiError::InvalidAuthToken),
+            Self::Jwt(_) => Ok(0),
         }
-        if let Some(token) = credentials.token() {
-            let token = token.ok_or(ApiError::InvalidAuthToken)?;
-            return self.holder(token).await.inspect(|it| credentials.count_as(&it.user)).map(Some);
-        }
-        let named = credentials.certified().filter(|_| self.settings.auth.certificates_name_users);
-        let revision = self.accounts.auth.revision();
-        Ok(named.map(|name| Identity { user: name.to_owned().into(), revision }))
     }
 
-    /// Resolves a token to its user. A lagging member first waits for the Authenticate entry, which
-    /// is at the token's index or the next one. A token from before a recovery or restore may name
-    /// an index that is never reached; a read-index barrier detects that before the client's
-    /// deadline.
-    async fn holder(&self, token: &str) -> Result<Identity, ApiError> {
-        let look_up = || {
-            // Read first, so that a user who changes in between is identified with an old revision.
-            let revision = self.accounts.auth.revision();
-            self.accounts.tokens.holder(token, revision, self.clock.as_ref())
+    /// Verifies `token` and returns its user. `revision` is the auth revision, read before this
+    /// call.
+    ///
+    /// # Errors
+    /// `InvalidAuthToken`.
+    pub(crate) fn holder(
+        &self,
+        token: &str,
+        revision: u64,
+        clock: &dyn base::Clock,
+    ) -> Result<Identity, ApiError> {
+        let found = match self {
+            Self::None => None,
+            Self::Simple(tokens) => tokens
+                .holder(token, clock.now())
+                .map(|user| Identity { user: user.into(), revision }),
+            Self::Jwt(jwt) => jwt.verify(token, clock.wall()),
         };
-        let index = self.accounts.tokens.known_from(token)?;
-        let mut applied = self.applied.subscribe();
-        let has_login = *applied.borrow() > index;
-        let found = look_up();
-        if has_login || found.is_ok() {
-            return found;
-        }
-        tokio::select! {
-            known = applied.wait_for(|applied| *applied > index) => drop(known.or(Err(ApiError::Stopped))?),
-            Ok(()) = Box::pin(self.linearizable_read()) => {}
-            () = tokio::time::sleep(self.settings.request_timeout()) => return Err(ApiError::InvalidAuthToken),
-        }
-        look_up()
+        found.ok_or(ApiError::InvalidAuthToken)
     }
+}
 
-    /// Identifies the caller of a request that requires a user.
-    ///
-    /// # Errors
-    /// `InvalidAuthToken`, `UserEmpty`.
-    pub(crate) async fn identify_somebody(
-        &self,
-        credentials: &Credentials,
-    ) -> Result<Option<Identity>, ApiError> {
-        let who = self.identify(credentials).await?;
-        self.accounts.auth.is_somebody(who.as_ref())?;
-        Ok(who)
-    }
-
-    /// Logs a change that was rejected before it was proposed.
-    pub(crate) fn log_denial(&self, op: &str, who: Option<&Identity>, error: &ApiError) {
-        let requester = || who.map_or_default(|who| who.user.clone());
-        self.accounts.log.denied(op, requester, error, self.clock.now());
-    }
-
-    /// Checks that the caller may set a password, and logs a denial.
-    ///
-    /// # Errors
-    /// As [`Server::identify_admin`].
-    pub(crate) async fn may_set_password(
-        &self,
-        op: &str,
-        credentials: &Credentials,
-    ) -> Result<(), ApiError> {
-        let who = self.identify(credentials).await?;
-        let verdict = self.accounts.auth.is_admin(who.as_ref());
-        verdict.inspect_err(|error| self.log_denial(op, who.as_ref(), error))
-    }
-
-    /// By default anyone may, because Patroni lists the members before it logs in.
-    ///
-    /// # Errors
-    /// As [`Server::identify_somebody`].
-    pub(crate) async fn may_list_members(&self, credentials: &Credentials) -> Result<(), ApiError> {
-        if self.settings.member_list_requires_auth {
-            self.identify_somebody(credentials).await?;
-        }
-        Ok(())
-    }
-
-    /// Identifies the caller of a request that requires the root role.
-    ///
-    /// # Errors
-    /// `InvalidAuthToken`, and as `Auth::is_admin`.
-    pub(crate) async fn identify_admin(
-        &self,
-        credentials: &Credentials,
-    ) -> Result<Option<Identity>, ApiError> {
-        let who = self.identify(credentials).await?;
-        self.accounts.auth.is_admin(who.as_ref())?;
-        Ok(who)
-    }
-
-    /// Verifies a password and issues a token.
-    ///
-    /// # Errors
-    /// `AuthNotEnabled`, `AuthFailed`, `TooManyRequests`, or the user has no password; as
-    /// [`Server::propose`].
-    pub(crate) async fn authenticate(
-        &self,
-        origin: Origin,
-        login: AuthenticateRequest,
-    ) -> Result<AuthenticateResponse, ApiError> {
-        self.linearizable_read().await?;
-        let AuthenticateRequest { name, password } = login;
-        for _ in 0..LOGIN_ROUNDS_MAX {
-            let (stored, revision) = self.accounts.auth.password_of(&name)?;
-            let given = password.clone();
-            if !self.accounts.hasher.run(origin, move || stored.is(&given)).await? {
-                tracing::info!(user = name, "authentication failed: invalid password");
-                return Err(ApiError::AuthFailed);
-            }
-            let (header, event) = self.propose_login(&name).await?;
-            if revision == self.accounts.auth.revision() {
-                return self.answer_login(header, event);
-            }
-        }
-        Err(ApiError::AuthOldRevision)
-    }
-
-    async fn propose_login(
-        &self,
-        name: &str,
-    ) -> Result<(ResponseHeader, Option<AuthEvent>), ApiError> {
-        let authenticate = InternalAuthenticateRequest {
-            name: name.to_owned().into(),
-            simple_token: self.accounts.tokens.prefix()?,
-            ..Default::default()
-        };
-        let request =
-            InternalRaftRequest { authenticate: Some(authenticate), ..Default::default() };
-        match self.propose(request).await? {
-            Response::Auth { header, event } => Ok((header, event)),
-            _ => Err(mismatch()),
-        }
-    }
-
-    fn answer_login(
-        &self,
-        header: ResponseHeader,
-        event: Option<AuthEvent>,
-    ) -> Result<AuthenticateResponse, ApiError> {
-        let Some(AuthEvent::Authenticated { user, prefix, index, revision }) = event else {
-            return Err(mismatch());
-        };
-        let token = match &self.accounts.tokens {
-            Tokens::None => return Err(ApiError::AuthFailed),
-            Tokens::Simple(_) => auth::simple_token(&prefix, index, &self.peer_versions()),
-            Tokens::Jwt(jwt) => jwt.sign(&user, revision, self.clock.wall())?,
-        };
-        let mut header = Some(header);
-        self.fill(&mut header);
-        Ok(AuthenticateResponse { header, token })
-    }
-
-    /// The versions of the other members. One that has not been connected yet counts as the cluster version if that is 3.4.
-    fn peer_versions(&self) -> Vec<Version> {
-        let cluster = self.membership.cluster_version().and_then(|text| Version::parse(&text).ok());
-        let fallback = cluster.filter(|version| (version.major, version.minor) == (3, 4));
-        let version_of = |member: Member| {
-            let reported = self.transport().and_then(|peers| peers.version_of(member.id));
-            reported.or_else(|| fallback.clone())
-        };
-        let others = self.membership.members().into_iter().filter(|it| it.id != self.member);
-        others.filter_map(version_of).collect()
-    }
-
-    /// Replaces a new user's password by its hash.
-    ///
-    /// # Errors
-    /// Go's text for a password that is too long, `TooManyRequests`.
-    pub(crate) async fn hide_password(&self, add: &mut AuthUserAddRequest) -> Result<(), ApiError> {
-        let no_password = add.options.as_ref().is_some_and(|options| options.no_password);
-        if no_password {
-            add.password.clear();
-        } else if self.members_take_hashes() {
-            add.hashed_password = self.hash(std::mem::take(&mut add.password)).await?;
-        }
-        Ok(())
-    }
-
-    /// Replaces a changed password by its hash.
-    ///
-    /// # Errors
-    /// As [`Server::hide_password`].
-    pub(crate) async fn hide_changed_password(
-        &self,
-        change: &mut AuthUserChangePasswordRequest,
-    ) -> Result<(), ApiError> {
-        if !change.password.is_empty() && self.members_take_hashes() {
-            change.hashed_password = self.hash(std::mem::take(&mut change.password)).await?;
-        }
-        Ok(())
-    }
-
-    async fn hash(&self, password: String) -> Result<String, ApiError> {
-        let (cost, salt) = (self.settings.auth.bcrypt_cost, auth::salt()?);
-        self.accounts.hasher.run(None, move || state::hash_password(&password, cost, salt)).await?
-    }
-
-    /// Whether all members understand `hashed_password`. A 3.4 member ignores that field and would
-    /// store an empty password, letting anyone log in. With such members the entry carries the
-    /// plain password, as in 3.4 itself.
-    fn members_take_hashes(&self) -> bool {
-        let version = self.membership.cluster_version().and_then(|text| Version::parse(&text).ok());
-        version.is_some_and(|version| version >= Version::new(3, 5, 0))
-    }
+/// Cryptographically secure random bytes, for salts and tokens.
+fn random_bytes<const N: usize>() -> Result<[u8; N], ApiError> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes)
+        .map_err(|_unspecified| ApiError::Other("failed to generate random bytes".to_owned()))?;
+    Ok(bytes)
 }
