@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Which crate may import which (docs/internals/architecture.md, "Crates").
+/// Which crate may import which. The README of each group under src repeats it.
 const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("disk", &["base"]),
@@ -148,20 +148,20 @@ const LAYERS: &[(&str, &[&str])] = &[
 
 /// Directories of deterministic decision logic, each with the names that it must not use.
 const PURE: &[(&str, &[&str])] = &[
-    ("src/state", &["tokio::", "std::net", "SystemTime", "Instant", "rand::", "std::fs"]),
+    ("src/node/state", &["tokio::", "std::net", "SystemTime", "Instant", "rand::", "std::fs"]),
     (
-        "src/lineage",
+        "src/shared/lineage",
         &["tokio", "std::net", "SystemTime", "Instant", "rand::", "std::fs", "HashMap", "HashSet"],
     ),
     (
-        "src/plan",
+        "src/manager/plan",
         &["tokio", "client::", "std::net", "SystemTime", "Instant", "rand::", "std::fs", "HashMap"],
     ),
     (
-        "src/verdict",
+        "src/shared/verdict",
         &["tokio", "std::net", "SystemTime", "Instant", "rand::", "std::fs", "HashMap"],
     ),
-    ("src/spec", &["tokio", "Instant", "rand::", "HashMap"]),
+    ("src/manager/spec", &["tokio", "Instant", "rand::", "HashMap"]),
 ];
 
 /// Banned project jargon and its standard replacement. Serialized names keep it via `serde(rename)`.
@@ -210,6 +210,16 @@ const TOP_LEVEL: &[&str] = &[
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The directory of a library crate. It is in the group that the crate belongs to.
+fn crate_dir(name: &str) -> String {
+    let mut all = ["shared", "node", "manager"].iter().map(|group| format!("src/{group}/{name}"));
+    match name {
+        "node" => "src/node/server".to_owned(),
+        "ctl" => "src/etcdctl".to_owned(),
+        _ => all.find(|dir| root().join(dir).is_dir()).expect("a crate of this name"),
+    }
 }
 
 fn read(path: &Path) -> String {
@@ -269,18 +279,35 @@ fn every_file_starts_with_a_module_comment() {
 fn no_crate_imports_upwards() {
     let mut faults = Vec::new();
     for (name, allowed) in LAYERS {
-        let manifest = read(&root().join(format!("src/{name}/Cargo.toml")));
+        let dir = crate_dir(name);
+        let manifest = read(&root().join(&dir).join("Cargo.toml"));
         let manifest: toml::Table = manifest.parse().expect("a manifest");
         let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
         for dependency in dependencies.into_iter().flat_map(toml::Table::keys) {
             let ours = LAYERS.iter().any(|(layer, _)| layer == dependency);
             if ours && !allowed.contains(&dependency.as_str()) {
-                faults.push(format!("src/{name}/Cargo.toml: {name} may not import {dependency}"));
+                faults.push(format!("{dir}/Cargo.toml: {name} may not import {dependency}"));
             }
         }
         let lints = manifest.get("lints").and_then(|lints| lints.get("workspace"));
         if lints.and_then(toml::Value::as_bool) != Some(true) {
-            faults.push(format!("src/{name}/Cargo.toml: add `[lints] workspace = true`"));
+            faults.push(format!("{dir}/Cargo.toml: add `[lints] workspace = true`"));
+        }
+    }
+    none(&faults);
+}
+
+#[test]
+fn each_group_describes_its_crates_and_their_imports() {
+    let mut faults = Vec::new();
+    for (name, allowed) in LAYERS {
+        let dir = crate_dir(name);
+        let readme = format!("src/{}/README.md", dir.split('/').nth(1).expect("a group"));
+        let text = read(&root().join(&readme));
+        let row = text.lines().find(|line| line.starts_with(&format!("| `{name}` ")));
+        let imports = format!("| {} |", allowed.join(", "));
+        if !row.is_some_and(|row| row.ends_with(&imports)) {
+            faults.push(format!("{readme}: the row of `{name}` must end with {imports}"));
         }
     }
     none(&faults);
@@ -344,7 +371,7 @@ type Imports = BTreeMap<Vec<String>, BTreeSet<Vec<String>>>;
 
 /// Maps each module of a crate to the modules that it imports, excluding ancestors and descendants.
 fn imports_of(name: &str) -> Imports {
-    let root = root().join("src").join(name);
+    let root = root().join(crate_dir(name));
     let module = |path: &Path| -> Vec<String> {
         let inside =
             path.strip_prefix(&root).expect("the file is inside the crate").with_extension("");
@@ -355,7 +382,7 @@ fn imports_of(name: &str) -> Imports {
         !module.iter().any(|part| ["tests", "fixture", "lib"].contains(&part.as_str()))
     };
     let files: Vec<PathBuf> =
-        files(&format!("src/{name}"), ".rs").iter().filter(is_code).cloned().collect();
+        files(&crate_dir(name), ".rs").iter().filter(is_code).cloned().collect();
     let known: BTreeSet<Vec<String>> = files.iter().map(|path| module(path)).collect();
     let imports = files.iter().map(|path| {
         let own = module(path);
@@ -415,7 +442,7 @@ fn commands_do_not_import_each_other() {
         let Some(own) = command(&file) else { continue };
         for other in imported.iter().filter_map(|it| command(it)).filter(|other| *other != own) {
             faults.push(format!(
-                "src/cli/{}.rs imports the command `{other}`: move the shared items out of commands/",
+                "src/manager/cli/{}.rs imports the command `{other}`: move the shared items out of commands/",
                 file.join("/")
             ));
         }
@@ -428,11 +455,11 @@ fn ops_and_pki_use_no_argument_parser_or_terminal() {
     let banned =
         ["clap::", "indicatif::", "ratatui::", "IsTerminal", "stdin()", "stdout()", "stderr()"];
     let mut faults = Vec::new();
-    for path in ["src/ops", "src/pki"].iter().flat_map(|dir| files(dir, ".rs")) {
+    for path in ["src/manager/ops", "src/manager/pki"].iter().flat_map(|dir| files(dir, ".rs")) {
         let text = read(&path);
         for word in banned.iter().filter(|word| code(&text).contains(*word)) {
             faults.push(format!(
-                "{}: `{word}` belongs in src/cli; use a request or `Reporter`",
+                "{}: `{word}` belongs in src/manager/cli; use a request or `Reporter`",
                 short(&path)
             ));
         }
@@ -452,7 +479,7 @@ fn cycles(name: &str, mut imports: Imports) -> Option<String> {
     }
     let files = Vec::from_iter(imports.keys().map(|path| path.join("/"))).join(", ");
     (!files.is_empty()).then(|| {
-        format!("src/{name}: {files} import each other: move the shared items into a separate file")
+        format!("{name}: {files} import each other: move the shared items into a separate file")
     })
 }
 
@@ -483,7 +510,7 @@ fn decision_logic_uses_no_io_clock_or_randomness() {
 #[test]
 fn banned_jargon_is_not_used() {
     let mut faults = Vec::new();
-    let all = WITHOUT_CIRCLES.iter().flat_map(|dir| files(&format!("src/{dir}"), ".rs"));
+    let all = WITHOUT_CIRCLES.iter().flat_map(|dir| files(&crate_dir(dir), ".rs"));
     for path in all {
         for (at, line) in read(&path).lines().enumerate() {
             let line = line.to_lowercase();
@@ -507,9 +534,15 @@ fn banned_jargon_is_not_used() {
 /// A directory that is created elsewhere may replace one whose disk is not mounted.
 #[test]
 fn backup_directories_are_created_by_their_owner() {
-    let owners = ["src/backup/store/root.rs", "src/backup/scratch.rs", "src/backup/free_space.rs"];
+    let owners = [
+        "src/manager/backup/store/root.rs",
+        "src/manager/backup/scratch.rs",
+        "src/manager/backup/free_space.rs",
+    ];
     let mut faults = Vec::new();
-    for path in ["src/backup", "src/agent/backups"].iter().flat_map(|dir| files(dir, ".rs")) {
+    for path in
+        ["src/manager/backup", "src/manager/agent/backups"].iter().flat_map(|dir| files(dir, ".rs"))
+    {
         let name = short(&path);
         let is_test = ["/tests", "fixture", "fuzz"].iter().any(|it| name.contains(it));
         let text = read(&path);
@@ -664,6 +697,10 @@ fn paths_in_the_documents_exist() {
         "docs/internals/invariants.md",
         "docs/internals/testing.md",
         "docs/on-disk.md",
+        "src/shared/README.md",
+        "src/node/README.md",
+        "src/manager/README.md",
+        "src/etcdctl/README.md",
     ] {
         let text = read(&root().join(document));
         for word in

@@ -8,50 +8,62 @@ const MANAGER: [&str; 7] = ["client", "backup", "plan", "host", "agent", "ops", 
 
 /// A piece of code, the only files that may contain it, and what to use instead.
 const OWNERS: &[(&str, &[&str], &str)] = &[
-    ("HashKvRequest", &["src/client/hashes.rs", "src/client/health.rs"], "`Client::hash_at`"),
-    ("HashVerdict::of(", &["src/client/hash_poll.rs"], "`HashPoll`"),
-    ("Comparison::new(", &["src/client/hash_poll.rs"], "`HashPoll`"),
+    (
+        "HashKvRequest",
+        &["src/manager/client/hashes.rs", "src/manager/client/health.rs"],
+        "`Client::hash_at`",
+    ),
+    ("HashVerdict::of(", &["src/manager/client/hash_poll.rs"], "`HashPoll`"),
+    ("Comparison::new(", &["src/manager/client/hash_poll.rs"], "`HashPoll`"),
     ("verdict::source(", &[], "`HashPoll::confirm`"),
-    ("HashPoll::confirm(", &["src/agent/member_snapshot.rs"], "`member_snapshot::describe`"),
-    (".remaining_bytes", &["src/agent/member_snapshot.rs"], "`Reception`"),
-    ("verdict::confirmed(", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
-    (".confirmed_by.", &["src/backup/manifest.rs"], "`Manifest::confirmed`"),
+    (
+        "HashPoll::confirm(",
+        &["src/manager/agent/member_snapshot.rs"],
+        "`member_snapshot::describe`",
+    ),
+    (".remaining_bytes", &["src/manager/agent/member_snapshot.rs"], "`Reception`"),
+    ("verdict::confirmed(", &["src/manager/backup/manifest.rs"], "`Manifest::confirmed`"),
+    (".confirmed_by.", &["src/manager/backup/manifest.rs"], "`Manifest::confirmed`"),
     (
         "Verified::recorded(",
-        &["src/agent/backups/prune.rs", "src/backup/repair.rs"],
+        &["src/manager/agent/backups/prune.rs", "src/manager/backup/repair.rs"],
         "`Verified::passed`, which needs a verdict",
     ),
     (
         "Directory::claim(",
         &[
-            "src/agent/backups/destination.rs",
-            "src/ops/unmanaged/destination.rs",
-            "src/ops/catalog/loss.rs",
-            "src/ops/migrate/workspace.rs",
-            "src/ops/prune.rs",
+            "src/manager/agent/backups/destination.rs",
+            "src/manager/ops/unmanaged/destination.rs",
+            "src/manager/ops/catalog/loss.rs",
+            "src/manager/ops/migrate/workspace.rs",
+            "src/manager/ops/prune.rs",
         ],
         "the agent's or the job's `Destination`",
     ),
     (
         "restores: true",
-        &["src/ops/restore/admission.rs", "src/ops/restore/destination.rs"],
+        &["src/manager/ops/restore/admission.rs", "src/manager/ops/restore/destination.rs"],
         "`restore::drive`",
     ),
     ("b\"storageVersion\"", &[], "`bolt::storage_version`"),
-    (".extract(disk", &["src/backup/snapshot.rs"], "`backup::unpacked`"),
-    ("BackupEntry::Verified", &["src/agent/backups/verify.rs"], "`verify::verify`"),
-    ("VerificationLevel::Checksums", &["src/agent/status/backups.rs"], "`verdict::Pass::level`"),
+    (".extract(disk", &["src/manager/backup/snapshot.rs"], "`backup::unpacked`"),
+    ("BackupEntry::Verified", &["src/manager/agent/backups/verify.rs"], "`verify::verify`"),
     (
-        "VerificationLevel::Data",
-        &["src/agent/backups/verify.rs", "src/agent/status/backups.rs"],
+        "VerificationLevel::Checksums",
+        &["src/manager/agent/status/backups.rs"],
         "`verdict::Pass::level`",
     ),
-    ("VerificationLevel::Full", &["src/agent/status/backups.rs"], "`verdict::Pass::level`"),
+    (
+        "VerificationLevel::Data",
+        &["src/manager/agent/backups/verify.rs", "src/manager/agent/status/backups.rs"],
+        "`verdict::Pass::level`",
+    ),
+    ("VerificationLevel::Full", &["src/manager/agent/status/backups.rs"], "`verdict::Pass::level`"),
 ];
 
 #[test]
 fn rules_about_data_are_not_copied() {
-    let all = MANAGER.iter().flat_map(|name| files(&format!("src/{name}"), ".rs"));
+    let all = MANAGER.iter().flat_map(|name| files(&super::crate_dir(name), ".rs"));
     let sources =
         all.map(|path| (short(&path), code(&read(&path)).to_owned())).filter(|(name, _)| {
             !["/tests", "fixture", "/simulation"].iter().any(|it| name.contains(it))

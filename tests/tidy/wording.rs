@@ -254,7 +254,7 @@ fn only_prose_from_the_source_counts_as_a_quote() {
 
 #[test]
 fn system_tests_do_not_quote_the_managers_messages() {
-    let manager: String = MANAGER.iter().map(|name| source(&format!("src/{name}"))).collect();
+    let manager: String = MANAGER.iter().map(|name| source(&super::crate_dir(name))).collect();
     let manager = Indexed::new(&manager);
     let mut faults = Vec::new();
     for path in files("tests/it", ".rs") {
@@ -333,9 +333,9 @@ fn the_manager_does_not_search_for_its_own_wording() {
         ["tests.rs", "compat.rs", "legacy.rs"].iter().any(|name| path.ends_with(name))
             || short(path).contains("/tests/")
             // The simulator is a test, which checks what an operator is told.
-            || short(path).starts_with("src/agent/simulation/")
+            || short(path).starts_with("src/manager/agent/simulation/")
     };
-    let paths = MANAGER.iter().flat_map(|name| files(&format!("src/{name}"), ".rs"));
+    let paths = MANAGER.iter().flat_map(|name| files(&super::crate_dir(name), ".rs"));
     let sources =
         Vec::from_iter(paths.filter(|it| !is_exempt(it)).map(|it| (short(&it), read(&it))));
     let all: String = sources.iter().map(|(_, content)| super::code(content)).collect();

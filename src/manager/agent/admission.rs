@@ -202,7 +202,9 @@ mod tests {
             (conditions.map(|(_, name)| name).join(" | "), "---|".repeat(conditions.len()));
         let table = format!("| Operation | {names} |\n|---|{rule}\n{}", rows.concat());
         assert!(
-            std::fs::read_to_string("../../docs/changes/concurrency.md").unwrap().contains(&table),
+            std::fs::read_to_string("../../../docs/changes/concurrency.md")
+                .unwrap()
+                .contains(&table),
             "{table}"
         );
     }

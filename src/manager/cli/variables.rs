@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn the_three_host_example_matches_its_snapshots() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/three-hosts.toml");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../config/three-hosts.toml");
         let spec = spec::load(&path).expect("a good spec").spec;
         let lineage = Lineage::first(&spec, Uuid::nil());
         let all = environment(&spec, &spec.nodes[2], &lineage);

@@ -72,7 +72,7 @@ impl Manual {
     /// Reads these pages from the repository.
     #[cfg(test)]
     pub(crate) fn of_pages(paths: &[&'static str]) -> Self {
-        let read = |path| &*std::fs::read(format!("../../docs/{path}")).unwrap().leak();
+        let read = |path| &*std::fs::read(format!("../../../docs/{path}")).unwrap().leak();
         Self::new(paths.iter().map(|path| (*path, read(path))))
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn every_page_that_the_previous_release_cites_is_found() {
         let summary: &'static str =
-            std::fs::read_to_string("../../docs/SUMMARY.md").unwrap().leak();
+            std::fs::read_to_string("../../../docs/SUMMARY.md").unwrap().leak();
         let links = summary.lines().filter_map(|it| it.rsplit_once("](")?.1.strip_suffix(')'));
         let paths = Vec::from_iter(links.filter(|it| !it.is_empty()).chain(["SUMMARY.md"]));
         let manual = Manual::of_pages(&paths);
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn every_runbook_url_selects_its_section() {
-        let rules = include_str!("../../config/monitoring/alerts.yml");
+        let rules = include_str!("../../../config/monitoring/alerts.yml");
         let urls = Vec::from_iter(rules.lines().filter_map(|it| it.split_once("runbook_url: ")));
         assert!(!urls.is_empty());
         let manual = Manual::of_pages(&["operations/runbooks.md"]);

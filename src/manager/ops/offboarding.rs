@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn the_record_of_a_release_is_read() {
         let golden =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/testdata/f80feda");
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/compat/testdata/f80feda");
         let record = Offboarding::read(&golden, &disk::RealDisk).unwrap().unwrap();
         assert_eq!((record.name.as_deref(), record.stage), (Some("former"), Stage::AwaitAccess));
     }

@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn every_exit_code_is_documented() {
-        let page = &std::fs::read_to_string("../../docs/commands/exit-codes.md").unwrap();
+        let page = &std::fs::read_to_string("../../../docs/commands/exit-codes.md").unwrap();
         for (code, meaning) in exit_codes() {
             let row = format!("| {code} | {meaning} |");
             assert!(page.contains(&row), "docs/commands/exit-codes.md lacks: {row}");

@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_same_table() {
-        let page = std::fs::read_to_string("../../docs/guarantees/etcd-faults.md").unwrap();
+        let page = std::fs::read_to_string("../../../docs/guarantees/etcd-faults.md").unwrap();
         assert!(page.contains(AS_OF));
         for Fault { source, since, fixed, .. } in FAULTS {
             let fixed =

@@ -426,7 +426,7 @@ mod tests {
 
     #[test]
     fn the_reference_of_all_keys_is_in_the_documentation() {
-        let page = &std::fs::read_to_string("../../docs/agent-toml.md").unwrap();
+        let page = &std::fs::read_to_string("../../../docs/agent-toml.md").unwrap();
         let reference = crate::reference::agent_reference();
         assert!(page.contains(&reference), "docs/agent-toml.md lacks:\n{reference}");
     }

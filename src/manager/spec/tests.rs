@@ -13,7 +13,7 @@ use super::*;
 use crate::{diagnostic::Severity, keys::Table, reference::reference};
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 fn bad_specs() -> Vec<PathBuf> {
@@ -198,7 +198,10 @@ fn the_reference_of_all_keys_is_in_the_documentation() {
     let (begin, end) = ("<!-- generated: keys -->\n", "<!-- end of generated -->\n");
     let (before, rest) = text.split_once(begin).expect("the start marker");
     let (_, after) = rest.split_once(end).expect("the end marker");
-    assert_golden("../../docs/spec.md", &format!("{before}{begin}\n{}\n{end}{after}", reference()));
+    assert_golden(
+        "../../../docs/spec.md",
+        &format!("{before}{begin}\n{}\n{end}{after}", reference()),
+    );
 }
 
 /// A spec that sets each documented default equals one that omits them all.

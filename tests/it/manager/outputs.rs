@@ -1,5 +1,5 @@
 //! Snapshots of the text that the main commands print. `UPDATE_EXPECT=1` rewrites the files in
-//! tests/it/expect. The snapshots of plans are in src/plan/expect.
+//! tests/it/expect. The snapshots of plans are in src/manager/plan/expect.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! `etcd-node` continues as the member of a stock etcd's data directory, and `etcd-node export`
-//! hands it back. Interruptions are tested in `src/datadir/convert/tests.rs`.
+//! hands it back. Interruptions are tested in `src/node/datadir/convert/tests.rs`.
 
 mod clusters;
 mod large;

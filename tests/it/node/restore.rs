@@ -217,7 +217,7 @@ fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result
         fs::create_dir_all(at(name))?;
         chown(at(name), Some(ACCOUNT), Some(ACCOUNT))?;
     }
-    let backup = "src/bolt/testdata/etcd-3.5.1.snapshot".to_owned();
+    let backup = "src/shared/bolt/testdata/etcd-3.5.1.snapshot".to_owned();
     for (data, wal) in [("there", "above/logs/1"), ("above/new/2", "above/new/2/member/wal")] {
         let dirs = [
             format!("--data-dir={}", at(data).display()),
@@ -247,7 +247,7 @@ fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result
 fn existing_targets_and_damaged_sources_are_refused_cleanly() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let at = |name: &str| directory.path().join(name);
-    let file = Path::new("src/bolt/testdata/etcd-3.5.1.snapshot");
+    let file = Path::new("src/shared/bolt/testdata/etcd-3.5.1.snapshot");
     let backup = file.display().to_string();
     let dir = |name: &str| format!("--data-dir={}", at(name).display());
     let mut damaged = fs::read(file)?;

@@ -63,7 +63,7 @@ same "$(find . -name clock)" ''
 
 # The longest scenarios exist, and are selected only by name.
 sed -n '/^longest=/,/)/p' scripts/soak | grep -o 'soak_\w*' | while read -r name; do
-    same "$(grep -ow "$name" "$repo/src/lineage/model/tests.rs")" "$name"
+    same "$(grep -ow "$name" "$repo/src/shared/lineage/model/tests.rs")" "$name"
 done
 soak 1 --list; same "$(listed) $(grep -o 'soak_\w*' err)" 'A B C D soak_rivals_two_terms'
 soak 1 --list --all; same "$(wc -l <out)" 5

@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn findings_of_release_e3bad29_are_read() {
-        let golden = "../../tests/compat/testdata/e3bad29/control/split-earlier/superseded";
+        let golden = "../../../tests/compat/testdata/e3bad29/control/split-earlier/superseded";
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(golden);
         let findings = Findings::read(&disk::RealDisk, &file);
         assert_eq!(findings.epoch, 2);

@@ -435,7 +435,7 @@ mod tests {
     /// A call that is added to the service must be added to the table.
     #[test]
     fn the_table_has_all_calls_among_agents() {
-        let proto = include_str!("../../wire/proto/agent.proto");
+        let proto = include_str!("../../../shared/wire/proto/agent.proto");
         let service = proto.split("service Peers {").nth(1).and_then(|rest| rest.split('}').next());
         let calls: Vec<&str> = service
             .unwrap_or_default()

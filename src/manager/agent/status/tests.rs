@@ -22,7 +22,7 @@ fn fields(value: &serde_json::Value, into: &mut Vec<String>) {
 
 #[test]
 fn every_field_is_documented() {
-    let page = &std::fs::read_to_string("../../docs/monitoring/status-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../../docs/monitoring/status-json.md").unwrap();
     let mut names = Vec::new();
     fields(&serde_json::to_value(report()).unwrap(), &mut names);
     for name in names {
@@ -35,7 +35,7 @@ fn every_field_is_documented() {
 
 #[test]
 fn no_field_is_documented_that_is_not_there() {
-    let page = &std::fs::read_to_string("../../docs/monitoring/status-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../../docs/monitoring/status-json.md").unwrap();
     let mut names = Vec::new();
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
@@ -61,7 +61,7 @@ fn no_field_is_documented_that_is_not_there() {
 
 #[test]
 fn every_exit_cause_is_documented() {
-    let page = &std::fs::read_to_string("../../docs/monitoring/status-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../../docs/monitoring/status-json.md").unwrap();
     for row in &supervise::EXIT_TABLE {
         let serde_json::Value::String(word) = serde_json::to_value(row.cause).unwrap() else {
             panic!("a cause must serialize as a string");

@@ -40,7 +40,7 @@ fn the_example_in_the_manual_has_these_verdicts() {
     let backups = evaluate_all(nightly, &rules, now_s);
     let evaluated = Evaluated { backups, damaged: Vec::new(), deltas: Vec::new() };
     let lines = Vec::from_iter(evaluated.lines().map(|(_, line)| line)).join("\n");
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/backups/retention.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/backups/retention.md");
     assert!(std::fs::read_to_string(page).unwrap().contains(&lines), "{lines}");
 }
 

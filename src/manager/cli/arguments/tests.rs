@@ -59,7 +59,7 @@ fn the_command_reference_matches_the_help() {
     for name in groups::GROUPS.iter().flat_map(|(_, names)| *names) {
         page += &reference(find(name), "etcd-manager");
     }
-    golden::assert_golden("../../docs/commands/cli.md", &page);
+    golden::assert_golden("../../../docs/commands/cli.md", &page);
 }
 
 #[test]

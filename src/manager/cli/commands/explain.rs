@@ -120,10 +120,10 @@ mod tests {
     use super::*;
 
     fn reference_pages() -> Manual {
-        let errors = fs::read_dir("../../docs/errors").unwrap();
+        let errors = fs::read_dir("../../../docs/errors").unwrap();
         let errors = errors.map(|it| format!("errors/{}", it.unwrap().file_name().display()));
         Manual::new(errors.chain([PROBLEMS.to_owned()]).map(|path| {
-            let page = fs::read(format!("../../docs/{path}")).unwrap();
+            let page = fs::read(format!("../../../docs/{path}")).unwrap();
             (&*path.leak(), &*page.leak())
         }))
     }
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn every_page_is_listed_and_has_a_cause_and_a_fix() {
         let manual = &reference_pages();
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/errors");
         let mut count = 0;
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();

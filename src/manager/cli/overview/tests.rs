@@ -10,7 +10,7 @@ pub(crate) const NOW_MS: u64 = 1_798_000_000_000;
 /// A healthy cluster of three hosts at revision 50, whose backups reach revision 40 and are 4 s old.
 pub(crate) fn report() -> StatusReport {
     let mut report: serde_json::Value = serde_json::from_str(include_str!(
-        "../../../tests/compat/testdata/23db566/said/status.json"
+        "../../../../tests/compat/testdata/23db566/said/status.json"
     ))
     .unwrap();
     report["backup"] = json!({

@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn unreachable_nodes_do_not_hide_the_loss_of_quorum() {
-        let text = include_str!("../../../tests/compat/testdata/23db566/said/status.json");
+        let text = include_str!("../../../../tests/compat/testdata/23db566/said/status.json");
         let mut report: StatusReport = serde_json::from_str(text).unwrap();
         report.members.push(host::unknown_member("absent"));
         let first = [report.members[0].name.clone()];

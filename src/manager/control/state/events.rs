@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn every_event_field_is_documented() {
-        let page = &std::fs::read_to_string("../../docs/monitoring/events-json.md").unwrap();
+        let page = &std::fs::read_to_string("../../../docs/monitoring/events-json.md").unwrap();
         let event = Event { requester: Some(String::new()), ..Event::default() };
         let event = serde_json::to_value(event).unwrap();
         let fields = event.as_object().unwrap();

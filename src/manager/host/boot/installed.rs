@@ -54,7 +54,7 @@ mod tests {
     fn a_foreign_unit_is_reported_only_if_it_replaced_the_managers() {
         let root = tempfile::tempdir().unwrap();
         let copy = root.path().join(NODES);
-        let own = Some(include_str!("../../../systemd/etcd.service"));
+        let own = Some(include_str!("../../../../systemd/etcd.service"));
         let other = Some("[Service]\nExecStart=/usr/bin/etcd\n");
         let reports = |text| compare(&disk::RealDisk, text, &copy).unwrap();
         assert_eq!([other, own, Some(""), other].map(reports), [false, false, false, true]);

@@ -61,7 +61,7 @@ mod tests {
     /// Whether the pattern of a function in the packages' script matches the text.
     #[expect(clippy::disallowed_methods, reason = "the script uses grep")]
     fn script_matches(function: &str, text: &str) -> bool {
-        let script = include_str!("../../../scripts/package/service");
+        let script = include_str!("../../../../scripts/package/service");
         let (_, body) = script.split_once(&format!("\n{function}() {{")).unwrap();
         let pattern = body.split('\'').nth(1).unwrap();
         let grep = ["-c", r#"printf %s "$1" | grep -Eq "$0""#, pattern, text];
@@ -81,9 +81,9 @@ mod tests {
     #[test]
     fn packaged_files_and_handwritten_ones_that_start_the_agent_are_recognised() {
         for text in [
-            include_str!("../../../sysvinit/etcd"),
-            include_str!("../../../systemd/etcd.service"),
-            include_str!("../../../systemd/etcd-manager.service"),
+            include_str!("../../../../sysvinit/etcd"),
+            include_str!("../../../../systemd/etcd.service"),
+            include_str!("../../../../systemd/etcd-manager.service"),
         ] {
             check_service_file(&text.replace("/usr/bin/etcd-manager", "/opt/em"), true);
         }
@@ -96,7 +96,7 @@ mod tests {
         }
         assert!(is_own_service_file("[Service]\nPIDFile=/var/run/etcd-manager-events.pid\n"));
         for text in [
-            include_str!("../../../config/etcd.default"),
+            include_str!("../../../../config/etcd.default"),
             "# Options of this host's agent (etcd-manager-agent(1)).\n",
             "DAEMON_ARGS='--config /etc/etcd-manager/a.toml'\n",
         ] {

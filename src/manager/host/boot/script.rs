@@ -15,7 +15,7 @@ const DIRS: [&str; 2] = ["/etc/init.d", "/etc/rc.d/init.d"];
 /// Larger files are not read as init scripts.
 const SCRIPT_BYTES_MAX: u64 = 64 * 1024;
 /// The packaged script.
-const OWN: &str = include_str!("../../../sysvinit/etcd");
+const OWN: &str = include_str!("../../../../sysvinit/etcd");
 /// The part of the packaged script that reads settings files. A replacement omits it, because those
 /// files belong to the original script.
 const SETTINGS: &str = r#"for etc in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd-manager/service.conf; do

@@ -126,8 +126,8 @@ mod tests {
 
     #[test]
     fn a_generated_file_names_its_service() {
-        let script = include_str!("../../../sysvinit/etcd");
-        for text in [script, include_str!("../../../systemd/etcd-manager.service")] {
+        let script = include_str!("../../../../sysvinit/etcd");
+        for text in [script, include_str!("../../../../systemd/etcd-manager.service")] {
             assert_eq!(Service::named_in(text), Some(Service::packaged()));
             let events = Service::of_cluster("k8s.events");
             let text = events.rename_in(text);

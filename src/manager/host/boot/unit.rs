@@ -39,8 +39,8 @@ const ENABLED_AGENT: &str = "/etc/systemd/system/multi-user.target.wants/etcd-ma
 /// The packaged unit that stands for the host's nodes.
 pub(crate) const NODES: &str = "etcd.service";
 /// The packaged units.
-const OWN_AGENT: &str = include_str!("../../../systemd/etcd-manager.service");
-const OWN_NODES: &str = include_str!("../../../systemd/etcd.service");
+const OWN_AGENT: &str = include_str!("../../../../systemd/etcd-manager.service");
+const OWN_NODES: &str = include_str!("../../../../systemd/etcd.service");
 /// The packaged units' settings files. A replacement omits them, because they belong to the
 /// original unit or script.
 const SETTINGS: &str = "EnvironmentFile=-/etc/default/etcd\n\
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn the_template_has_the_limits_and_sandbox_of_the_agents_unit() {
-        let template = include_str!("../../../systemd/etcd-manager@.service");
+        let template = include_str!("../../../../systemd/etcd-manager@.service");
         let [ours, theirs] = [template, OWN_AGENT].map(|it| it.split_once("Watchdog").unwrap().1);
         assert_eq!(ours, theirs);
     }

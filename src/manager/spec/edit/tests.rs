@@ -63,7 +63,8 @@ fn a_changed_value_keeps_the_comment_behind_it() {
 #[test]
 fn adding_and_removing_a_node_restores_the_text() {
     for file in ["local", "three-hosts"] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../config/{file}.toml"));
+        let path =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../../config/{file}.toml"));
         let text = std::fs::read_to_string(path).unwrap();
         let grown = changed(&text, &add("n9")).unwrap();
         assert!(grown.starts_with(text.trim_end()), "{grown}");

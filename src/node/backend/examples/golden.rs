@@ -1,5 +1,5 @@
 //! Creates the golden file that later versions must still read. Run once per format:
-//! `cargo run -p backend --example golden src/backend/testdata/format-2.redb`
+//! `cargo run -p backend --example golden src/node/backend/testdata/format-2.redb`
 
 use std::{error::Error, path::PathBuf, sync::Arc};
 

@@ -133,7 +133,7 @@ mod tests {
     /// `take` would discard this file, because it is from another boot.
     #[test]
     fn a_released_file_is_written_the_same_and_matches_its_token() {
-        let golden = Path::new("../../tests/compat/testdata/70d7c81/tokens");
+        let golden = Path::new("../../../tests/compat/testdata/70d7c81/tokens");
         let json = disk::read_checked(&RealDisk, &golden.join("tokens")).unwrap().unwrap();
         let content: Content = serde_json::from_slice(&json).unwrap();
         assert_eq!(serde_json::to_vec(&content).unwrap(), json);

@@ -109,7 +109,7 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the page is written when asked for")]
     fn flags_page_matches_the_flag_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/etcd-node/flags.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/etcd-node/flags.md");
         if std::env::var("UPDATE_EXPECT").is_ok() {
             std::fs::write(path, flags_page()).unwrap();
         }

@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_line_is_json_with_zap_s_keys_in_zap_s_order() {
         let mut line = Line::begin("info", UNIX_EPOCH + Duration::from_micros(1_500_000));
-        line.caller("src/node/server/publish.rs", 7);
+        line.caller("src/node/server/server/publish.rs", 7);
         line.message = "said \"so\"\n".to_owned();
         line.fields.push_str(",\"member-id\":\"8e9e\"");
         let text = line.json();
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn a_console_line_has_tab_separated_columns() {
         let mut line = Line::begin("warn", UNIX_EPOCH);
-        line.caller("src/node/run.rs", 7);
+        line.caller("src/node/server/run.rs", 7);
         line.message = "two\nlines".to_owned();
         line.fields.push_str(",\"a\":1,\"b\":2");
         let expected =

@@ -11,7 +11,7 @@ use crate::{
     startup::tests::{end, start_on, write},
 };
 
-const BACKUP: &[u8] = include_bytes!("../../bolt/testdata/etcd-3.5.1.snapshot");
+const BACKUP: &[u8] = include_bytes!("../../../shared/bolt/testdata/etcd-3.5.1.snapshot");
 const OUTSIDE: &str = "--wal-dir=/log/a";
 const OPTIONS: RestoreOptions = RestoreOptions {
     disable_auth: false,

@@ -144,7 +144,8 @@ fn rendered() -> String {
 
 #[test]
 fn the_document_shows_the_rows() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/member-start.md");
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/internals/member-start.md");
     let text = fs::read_to_string(path).expect("docs/internals/member-start.md");
     let rendered = rendered();
     assert!(

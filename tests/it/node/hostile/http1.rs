@@ -51,7 +51,7 @@ async fn idle_connections_do_not_block_other_clients() -> Result<()> {
     .await
 }
 
-/// Takes a minute. `src/port/listen/tests.rs` has the exact times.
+/// Takes a minute. `src/node/port/listen/tests.rs` has the exact times.
 #[tokio::test]
 async fn stalled_request_closes_the_connection() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;

@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn every_call_of_the_service_has_a_rule_that_fits_its_response() {
-        let proto = include_str!("../../../wire/proto/agent.proto");
+        let proto = include_str!("../../../../shared/wire/proto/agent.proto");
         let service = proto.split("service Agent {").nth(1).unwrap().split("\n}").next().unwrap();
         let methods = service.lines().filter_map(|it| it.trim().strip_prefix("rpc "));
         for (method, signature) in methods.clone().filter_map(|it| it.split_once('(')) {

@@ -457,7 +457,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_on_its_page_and_none_else() {
-        let page = &std::fs::read_to_string("../../docs/monitoring/metrics.md").unwrap();
+        let page = &std::fs::read_to_string("../../../docs/monitoring/metrics.md").unwrap();
         let source = include_str!("page.rs");
         let source = source.split_once("#[cfg(test)]").unwrap().0;
         let named = |call: &str| -> Vec<String> {

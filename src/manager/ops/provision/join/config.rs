@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_missing_file_and_the_template_become_valid_and_then_stay_unchanged() {
-        for existing in [None, Some(include_str!("../../../../config/agent.toml"))] {
+        for existing in [None, Some(include_str!("../../../../../config/agent.toml"))] {
             for (host, port) in [("10.0.0.1", 2378), ("[fd00::1]", 99), ("db1", 99)] {
                 let token = token(host, port);
                 let text = agent_toml(existing, &token).unwrap();

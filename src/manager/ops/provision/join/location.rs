@@ -40,8 +40,8 @@ mod tests {
 
     #[test]
     fn the_program_of_a_service_is_found_and_replaced() {
-        let unit = include_str!("../../../../systemd/etcd-manager.service");
-        for text in [unit, include_str!("../../../../sysvinit/etcd")] {
+        let unit = include_str!("../../../../../systemd/etcd-manager.service");
+        for text in [unit, include_str!("../../../../../sysvinit/etcd")] {
             let moved = relocate(text, program_in(text).unwrap(), COPY);
             assert_eq!(moved, text.replace("/usr/bin/etcd-manager", COPY));
         }

@@ -27,10 +27,10 @@ const NODES_UNIT: &str = "etcd.service";
 /// The nodes' unit on a host where another installation has [`NODES_UNIT`].
 const FALLBACK_UNIT: &str = "etcd-nodes.service";
 const AGENT_UNITS: [(&str, &str); 2] = [
-    (AGENT_UNIT, include_str!("../../../../systemd/etcd-manager.service")),
-    ("etcd-manager@.service", include_str!("../../../../systemd/etcd-manager@.service")),
+    (AGENT_UNIT, include_str!("../../../../../systemd/etcd-manager.service")),
+    ("etcd-manager@.service", include_str!("../../../../../systemd/etcd-manager@.service")),
 ];
-const NODES_UNIT_TEXT: &str = include_str!("../../../../systemd/etcd.service");
+const NODES_UNIT_TEXT: &str = include_str!("../../../../../systemd/etcd.service");
 /// systemd's unit directories, in order of precedence.
 const UNIT_DIRS: [&str; 4] = [
     "/etc/systemd/system",
@@ -230,7 +230,7 @@ impl Service {
         let action = if restart { "restart" } else { "start" };
         let Self::Systemd { owns_nodes_unit } = self else {
             if !Path::new(SCRIPT).exists() {
-                install(Path::new(SCRIPT), include_str!("../../../../sysvinit/etcd"), 0o755)?;
+                install(Path::new(SCRIPT), include_str!("../../../../../sysvinit/etcd"), 0o755)?;
             }
             if find("update-rc.d").is_some() {
                 run(&["update-rc.d", "etcd", "defaults"])?;

@@ -52,7 +52,7 @@ async fn every_field_is_documented() {
         report.managed.as_ref().is_none_or(|managed| managed.epoch != 3),
     ];
     assert_eq!(filled, [false; 11], "every list has an element: {report:?}");
-    let page = &std::fs::read_to_string("../../docs/etcd-node/inspect-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../../docs/etcd-node/inspect-json.md").unwrap();
     let mut names = Vec::new();
     fields(&serde_json::to_value(report).unwrap(), &mut names);
     for name in names {
@@ -65,7 +65,7 @@ async fn every_field_is_documented() {
 
 #[test]
 fn every_enum_value_is_documented() {
-    let page = &std::fs::read_to_string("../../docs/etcd-node/inspect-json.md").unwrap();
+    let page = &std::fs::read_to_string("../../../docs/etcd-node/inspect-json.md").unwrap();
     let kinds = [
         Kind::Absent,
         Kind::Empty,
