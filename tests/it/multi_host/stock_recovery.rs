@@ -400,7 +400,12 @@ fn soak_stock_members_without_a_record_are_recovered_after_an_upgrade() -> Resul
     for number in [15, 16, 17] {
         hosts.exchange(number, Build::Released(Release::Second))?;
     }
-    let (mut hosts, before, revision) = filled(hosts)?;
+    // That build's `apply` has no `--yes`, which `Hosts::apply` would pass.
+    let apply = ["apply", "cluster.toml", "--timeout", "90s"];
+    let applied = hosts.run_at(15, &apply)?;
+    ensure!(applied.code == 0, "{applied:?}");
+    let revision = put(&hosts, 15, 0..KEYS)?;
+    let before = hosts.await_converged(15)?;
     lose_disks(&hosts, &[16, 17])?;
     for number in [15, 16, 17] {
         hosts.end_agent(number)?;

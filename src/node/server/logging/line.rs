@@ -110,7 +110,7 @@ mod tests {
         line.message = "two\nlines".to_owned();
         line.fields.push_str(",\"a\":1,\"b\":2");
         let expected =
-            "1970-01-01T00:00:00.000000Z\twarn\tnode/run.rs:7\ttwo\\nlines\t{\"a\":1,\"b\":2}\n";
+            "1970-01-01T00:00:00.000000Z\twarn\tserver/run.rs:7\ttwo\\nlines\t{\"a\":1,\"b\":2}\n";
         assert_eq!(line.columns(), expected);
     }
 
