@@ -130,10 +130,10 @@ async fn is_recorded(kind: Kind, count: usize, padding: usize) -> Result<(Manage
 async fn a_huge_deletion_is_recorded_restored_and_read_by_the_latest_release() -> Result<()> {
     let (managed, mut api, last) = is_recorded(Kind::Ours, 3500, 10 << 10).await?;
     let (keys, revision) = (had(&mut api, last).await?, last.to_string());
-    let export = ["backup", "export", "out.db", "--from", "two", "--revision", &revision];
+    let export = ["backup", "export", "released.db", "--from", "two", "--revision", &revision];
     let said = managed.run_program(&Release::Latest.program("etcd-manager")?, &export, &[])?;
     ensure!(said.code == 0, "{said:?}");
-    assert_eq!(has(&managed.root().join("out.db"))?, (last, keys.clone()));
+    assert_eq!(has(&managed.root().join("released.db"))?, (last, keys.clone()));
 
     api.put("undone", "value").await?;
     managed.ended(&["restore", "--revision", &revision, "--no-backup", "--confirm", "it"], 0)?;
