@@ -416,7 +416,11 @@ fn soak_stock_members_without_a_record_are_recovered_after_an_upgrade() -> Resul
     let from = agent(15);
     let recover = [&ANY_LOSS[..], &["--agent", &from]].concat();
     await_plan(&hosts)?;
-    let said = hosts.run(&recover)?;
+    let said = wait::until_blocking(SOON, "the restarted agents have a leader", || {
+        let said = hosts.run(&recover)?;
+        ensure!(said.code != 9, "{said:?}");
+        Ok(said)
+    })?;
     ensure!(said.code == 0, "{said:?}");
     check_recovered(&hosts, &before, revision)
 }
