@@ -105,7 +105,7 @@ pub fn is_post_quantum(public: &str) -> bool {
 }
 
 impl Keyring {
-    /// Loads the hosts' key file, which must have the format that every release reads. Files are
+    /// Loads the hosts' key file, which must have age's format. Files are
     /// encrypted to its last key and to `recipients`.
     pub fn load(disk: &dyn Disk, file: &Path, recipients: &[String]) -> Result<Self, KeyFileError> {
         let mut keyring = Self::read(disk, file, Self::parse)?;
@@ -132,7 +132,7 @@ impl Keyring {
             if disk.open(file, Open::Read)?.len()? > FILE_BYTES_MAX {
                 return Err(KeyFileFault::TooLarge);
             }
-            parse(&String::from_utf8_lossy(&disk::read(disk, file)?))
+            parse(&io::read_to_string(disk::decoded(&*disk::read(disk, file)?))?)
         };
         let is_key = file.to_string_lossy().contains(KEY_START);
         let name =
@@ -203,8 +203,7 @@ impl Keyring {
 
     pub(crate) fn parse(text: &str) -> Result<Self, KeyFileFault> {
         let mut keyring = Self::default();
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
-        {
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if !keyring.add(line) && !line.is_empty() && !line.starts_with('#') {
                 return Err(KeyFileFault::NotAKey(number));
             }
@@ -215,10 +214,10 @@ impl Keyring {
         Ok(keyring)
     }
 
-    /// Ignores everything but letters and digits, which undoes wrapping, quoting and UTF-16. A key's
+    /// Ignores everything but letters and digits, which undoes wrapping and quoting. A key's
     /// checksum rules out a wrong match.
     fn search(text: &str) -> Result<Self, KeyFileFault> {
-        let breaks = ["\0", "\\n", "\\r", "<br>", "<br/>", "<br />"];
+        let breaks = ["\\n", "\\r", "<br>", "<br/>", "<br />"];
         let mut letters = breaks.into_iter().fold(text.to_owned(), |text, it| text.replace(it, ""));
         letters.retain(|it| it.is_ascii_alphanumeric());
         letters.make_ascii_uppercase();
@@ -371,7 +370,7 @@ mod tests {
     fn the_last_key_encrypts_and_every_key_decrypts() {
         let (old, _) = generate_key();
         let new = pq::Identity::generate().to_string();
-        let both = format!("\u{feff}{old}\n {}", new.expose_secret()).replace('\n', "\r\n");
+        let both = format!("{old}\n {}", new.expose_secret()).replace('\n', "\r\n");
         let (old, both) = (Keyring::parse(&old).unwrap(), Keyring::parse(&both).unwrap());
         assert_eq!(sent(&old, &both).unwrap(), "text");
         assert_eq!(sent(&both, &both).unwrap(), "text");
@@ -399,8 +398,6 @@ mod tests {
         let quantum = pq::Identity::generate().to_string();
         for file in [generate_key().0, format!("{}\n", quantum.expose_secret())] {
             let (start, end) = file.split_at(file.len() - 20);
-            let wide =
-                Vec::from_iter(format!("\u{feff}{file}").encode_utf16().flat_map(u16::to_le_bytes));
             for text in [
                 file.replace('\n', " "),
                 file.replace('\n', ""),
@@ -408,7 +405,6 @@ mod tests {
                 format!("> {start}\r\n> {end}"),
                 format!("{start}\n{end}").escape_default().to_string(),
                 file.to_lowercase().replace('-', "\u{2011}"),
-                String::from_utf8_lossy(&wide).into_owned(),
             ] {
                 assert_eq!(Keyring::search(&text).unwrap(), Keyring::parse(&file).unwrap());
             }

@@ -21,6 +21,7 @@ pub mod sim;
 mod small;
 #[cfg(test)]
 mod tests;
+mod text;
 mod tree;
 mod unwritten;
 
@@ -44,6 +45,7 @@ pub use replace::{
     with_checksum, without_checksum,
 };
 pub use small::{SMALL_BYTES_MAX, read_limited, read_small, read_small_text};
+pub use text::decoded;
 pub use tree::{copy_tree, is_one_file_system};
 pub use unwritten::open_unwritten;
 

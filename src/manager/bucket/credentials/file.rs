@@ -25,8 +25,6 @@ pub enum FileError {
         "it is a pipe, which can be read only once; save the credentials to a file with mode 0600"
     )]
     Pipe,
-    #[error("it is not UTF-8 text; save it as UTF-8")]
-    Encoding,
     #[error("line {0} is not NAME=VALUE")]
     Syntax(usize),
     #[error("line {0}: {1}")]
@@ -66,12 +64,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Path, url: &StoreUrl) -> Result<Secti
     if disk.open(file, Open::Read)?.len()? > FILE_BYTES_MAX {
         return Err(FileError::TooLarge);
     }
-    let content = disk::read(disk, file)?;
-    let text = str::from_utf8(&content).map_err(|_not_text| FileError::Encoding)?;
-    if text.contains('\0') {
-        return Err(FileError::Encoding);
-    }
-    let text = text.trim_start_matches('\u{feff}');
+    let text = &std::io::read_to_string(disk::decoded(&*disk::read(disk, file)?))?;
     let top = if text.trim_start().starts_with('{') { Some(json(text)?) } else { csv(text) };
     top.map_or_else(|| lines(text, url), |top| Ok(Sections { top, ..Sections::default() }))
 }

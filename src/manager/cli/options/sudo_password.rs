@@ -46,12 +46,13 @@ pub(crate) fn select(mut matches: &ArgMatches, can_ask: bool) -> Result<(), Fail
 fn read(file: &Path) -> Result<String, Failure> {
     // The path is not shown, in case the password itself was given.
     let unusable = |cause: &str| Failure::new(USAGE, format!("cannot use --{ID}: {cause}"));
-    let text = disk::read_small_text(file).map_err(|error| unusable(&error.to_string()))?;
+    let text = disk::read_small(file).and_then(|it| io::read_to_string(disk::decoded(&*it)));
+    let text = text.map_err(|error| unusable(&error.to_string()))?;
     first_line(&text).ok_or_else(|| unusable("the file's first line is empty"))
 }
 
 fn first_line(text: &str) -> Option<String> {
-    let line = text.trim_start_matches('\u{feff}').lines().next()?;
+    let line = text.lines().next()?;
     (!line.is_empty()).then(|| line.to_owned())
 }
 
@@ -78,7 +79,7 @@ mod tests {
 
     #[test]
     fn the_password_is_the_first_line_with_its_spaces() {
-        for text in [" a b ", " a b \n\n", "\u{feff} a b \r\nuser: ann\r\n"] {
+        for text in [" a b ", " a b \n\n", " a b \r\nuser: ann\r\n"] {
             assert_eq!(first_line(text).as_deref(), Some(" a b "));
         }
         assert_eq!(first_line("\na"), None);

@@ -66,10 +66,9 @@ impl Digests {
     pub fn beside(spec_file: &Path, disk: &dyn Disk) -> Result<Self, Failure> {
         let file = spec_file.with_file_name(FILE);
         let content = if file.exists() { read_file(disk, &file)? } else { None };
-        let text = String::from_utf8_lossy(&content.unwrap_or_default()).into_owned();
+        let text = std::io::read_to_string(disk::decoded(&*content.unwrap_or_default()))?;
         let mut entries = Vec::new();
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
-        {
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if !line.is_empty() && !line.starts_with('#') {
                 entries.push(parse(line).ok_or_else(|| {
                     Failure::failed(format!(

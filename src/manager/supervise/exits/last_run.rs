@@ -109,7 +109,7 @@ impl Log {
     /// # Errors
     /// The input cannot be read. `FileTooLarge` if it, or one of its lines, exceeds the limit.
     pub fn read(input: impl BufRead) -> io::Result<Self> {
-        Self::read_within(input, LINE_BYTES_MAX, LOG_BYTES_MAX)
+        Self::read_within(io::BufReader::new(disk::decoded(input)), LINE_BYTES_MAX, LOG_BYTES_MAX)
     }
 
     fn read_within(mut input: impl BufRead, line_max: u64, total_max: u64) -> io::Result<Self> {
@@ -253,9 +253,10 @@ impl Identity {
     }
 }
 
-/// Removes the envelope of Docker or the journal, colours, and the zero bytes of UTF-16.
+/// Removes the envelope of Docker or the journal, colours, and the zero bytes that a crash or a
+/// truncation leaves in a log.
 fn plain(line: &str) -> String {
-    let line = line.replace(['\0', '\u{feff}', '\u{fffd}'], "");
+    let line = line.replace('\0', "");
     let is_wrapped = line.starts_with("{\"log\":") || line.contains("\"MESSAGE\"");
     let envelope =
         is_wrapped.then(|| serde_json::from_str::<serde_json::Value>(&line).ok()).flatten();
