@@ -86,7 +86,7 @@ pub struct EncryptedCa {
     /// Identifies the plain content, so that an unchanged archive is not stored again.
     pub digest: String,
     /// An age file.
-    #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
+    #[serde(with = "hex")]
     pub data: Vec<u8>,
 }
 
@@ -100,17 +100,6 @@ impl EncryptedCa {
         self.recipients.iter().all(|key| recipients.contains(key))
             && recipients.iter().all(|key| self.recipients.contains(key))
     }
-}
-
-fn to_hex<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&crate::hex(bytes))
-}
-
-fn from_hex<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-    let text = String::deserialize(from)?;
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    bytes.ok_or_else(|| serde::de::Error::custom("invalid hexadecimal data"))
 }
 
 /// The newest tracked certificate of each holder, sorted by holder.

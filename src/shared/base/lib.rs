@@ -10,7 +10,6 @@ pub mod cipher_suites;
 mod clock;
 mod error;
 pub mod flags;
-mod hex;
 mod ids;
 pub mod layout;
 pub mod limits;
@@ -26,8 +25,13 @@ pub mod versions;
 pub use backoff::Backoff;
 pub use clock::{Clock, SystemClock, millis, unix_ms};
 pub use error::ErrorChain;
-pub use hex::hex;
 pub use ids::{ClusterId, Epoch, Index, MemberId, ParseIdError, Revision, Term};
 pub use size::{shown_bytes, shown_transfer};
 pub use table::table;
 pub use verification::VerificationLevel;
+
+/// Encodes bytes as lowercase hexadecimal.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    hex::encode(bytes)
+}

@@ -77,7 +77,5 @@ pub(crate) fn extend_list(
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    Some(significant(&bytes?)).filter(|serial| !serial.is_empty())
+    Some(significant(&hex::decode(text).ok()?)).filter(|serial| !serial.is_empty())
 }
