@@ -19,6 +19,7 @@ use nix::{
     },
     unistd::Pid,
 };
+use procfs::net::TcpState;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use spec::Launch;
@@ -155,13 +156,11 @@ impl std::fmt::Display for Owner {
 /// The process that listens on a TCP port, if there is one and it is visible to this user.
 #[must_use]
 pub(crate) fn port_owner(port: u16) -> Option<Owner> {
-    let inodes: Vec<u64> = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .filter_map(|path| fs::read_to_string(path).ok())
-        .flat_map(|table| listening_inodes(&table, port))
-        .collect();
-    let desired: Vec<PathBuf> =
-        inodes.iter().map(|inode| PathBuf::from(format!("socket:[{inode}]"))).collect();
+    let all = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    let listeners =
+        all.filter(|it| it.state == TcpState::Listen && it.local_address.port() == port);
+    let desired =
+        Vec::from_iter(listeners.map(|it| PathBuf::from(format!("socket:[{}]", it.inode))));
     if desired.is_empty() {
         return None;
     }
@@ -169,18 +168,6 @@ pub(crate) fn port_owner(port: u16) -> Option<Owner> {
         .into_iter()
         .find(|pid| has_open(*pid, &|target, _| desired.iter().any(|w| w == target)))
         .map(|pid| Owner { pid, command: command_of(pid) })
-}
-
-/// Inodes of the sockets that listen on `port`, from a table like /proc/net/tcp.
-fn listening_inodes(table: &str, port: u16) -> Vec<u64> {
-    const LISTEN: &str = "0A";
-    let rows = table.lines().skip(1).filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (_, local_port) = fields.get(1)?.rsplit_once(':')?;
-        let same = u16::from_str_radix(local_port, 16).ok()? == port;
-        (same && *fields.get(3)? == LISTEN).then(|| fields.get(9)?.parse().ok())?
-    });
-    rows.collect()
 }
 
 /// The process that holds a lock on the data directory's lock file, WAL or database, if any.

@@ -3,10 +3,10 @@
 use std::{
     collections::HashSet,
     fs, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
 };
 
-const ESTABLISHED: &str = "01";
+use procfs::{ProcError, net::TcpState};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Socket {
@@ -16,12 +16,18 @@ pub(super) struct Socket {
 }
 
 pub(super) fn established() -> io::Result<Vec<Socket>> {
-    let v4 = fs::read_to_string("/proc/net/tcp")?;
-    let v6 = match fs::read_to_string("/proc/net/tcp6") {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        read => read?,
+    let v4 = procfs::net::tcp().map_err(io::Error::other)?;
+    let v6 = match procfs::net::tcp6() {
+        Err(ProcError::NotFound(_)) => Vec::new(),
+        read => read.map_err(io::Error::other)?,
     };
-    Ok(v4.lines().chain(v6.lines()).filter_map(parse).collect())
+    let canonical = |it: SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
+    let open = v4.into_iter().chain(v6).filter(|it| it.state == TcpState::Established);
+    Ok(Vec::from_iter(open.map(|it| Socket {
+        local: canonical(it.local_address),
+        remote: canonical(it.remote_address),
+        inode: it.inode,
+    })))
 }
 
 /// The sockets of `process`, which is a PID or `self`. Empty if its descriptors are not visible.
@@ -44,40 +50,19 @@ pub(super) fn listens(url: &str, local: SocketAddr) -> bool {
         && ip.is_none_or(|ip| ip.is_unspecified() || ip == local.ip())
 }
 
-fn parse(line: &str) -> Option<Socket> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, remote, ESTABLISHED, _, _, _, _, _, inode, ..] = fields[..] else { return None };
-    Some(Socket { local: address(local)?, remote: address(remote)?, inode: inode.parse().ok()? })
-}
-
-/// The kernel prints each 32 bits of an address as a number in the host's byte order.
-fn address(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let mut bits = 0_u128;
-    for at in (0..words.len()).step_by(8) {
-        let word = u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?;
-        bits = (bits << 32) | u128::from(u32::from_be(word));
-    }
-    let ip = if words.len() == 8 {
-        IpAddr::V4(Ipv4Addr::from(u32::try_from(bits).ok()?))
-    } else {
-        Ipv6Addr::from(bits).to_canonical()
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_endian = "little")]
-    fn only_established_connections_are_parsed_with_canonical_addresses() {
-        let line = "1: 0200007F:094B 0000000000000000FFFF00000300007F:0010 01 0:0 0:0 0 0 0 77 1";
-        let (local, remote) = ("127.0.0.2:2379".parse().unwrap(), "127.0.0.3:16".parse().unwrap());
-        assert_eq!(parse(line), Some(Socket { local, remote, inode: 77 }));
-        assert_eq!(parse(&line.replace(" 01 ", " 06 ")), None);
-        assert_eq!(address("00000000000000000000000001000000:0001"), "[::1]:1".parse().ok());
+    fn only_established_connections_are_listed() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let client = std::net::TcpStream::connect(server).unwrap();
+        let own = owned_by("self", &established().unwrap());
+        let local = client.local_addr().unwrap();
+        assert!(own.iter().any(|it| (it.local, it.remote) == (local, server)), "{own:?}");
+        assert!(own.iter().all(|it| it.remote.port() != 0), "{own:?}");
     }
 
     #[test]

@@ -37,11 +37,12 @@ fn the_owner_of_a_port_is_named() {
 
 #[test]
 fn only_listening_sockets_own_a_port() {
-    let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
-        0: 0100007F:094B 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 111 1 0 100 0 0 10 0\n\
-        1: 0100007F:094B 0100007F:1234 01 00000000:00000000 00:00000000 00000000 0 0 222 1 0 20 4 30 10 -1\n";
-    assert_eq!(listening_inodes(table, 0x094b), [111]);
-    assert_eq!(listening_inodes(table, 0x1234), Vec::<u64>::new());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let client = std::net::TcpStream::connect(address).unwrap();
+    let is_ours =
+        |port| port_owner(port).is_some_and(|it| it.pid.cast_unsigned() == std::process::id());
+    assert!(is_ours(address.port()) && !is_ours(client.local_addr().unwrap().port()));
 }
 
 #[test]
