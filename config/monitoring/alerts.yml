@@ -238,7 +238,7 @@ groups:
           summary: "Prometheus does not scrape {{ if $labels.node }}member {{ $labels.node }} of cluster {{ $labels.cluster }}{{ else }}any agent{{ end }}."
           runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdmetricsmissing
 
-      # Covers the warnings that have no rule of their own. Older agents report no codes.
+      # Covers the warnings that have no rule of their own.
       - alert: EtcdStatusWarning
         expr: |
           (

@@ -53,7 +53,7 @@ pub(crate) enum Condition {
 pub(crate) struct LocalState {
     /// Why this agent must not act for the cluster.
     pub(crate) superseded: Option<String>,
-    /// The node being defragmented. Beside older agents, it is known only in memory.
+    /// The node being defragmented. Until that is committed, it is known only in memory.
     pub(crate) defragmenting: Option<String>,
 }
 

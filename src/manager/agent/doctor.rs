@@ -91,7 +91,7 @@ impl Subject {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostDiagnosis {
     pub findings: Vec<Finding>,
-    /// Possible causes, from the metrics of its nodes. Older agents omit this.
+    /// Possible causes, from the metrics of its nodes.
     #[serde(default)]
     pub notes: Vec<host::problem::Problem>,
     /// One connection attempt for each port of the cluster.

@@ -428,6 +428,10 @@ impl AgentContext {
     ) -> Result<HostFacts, PeerError> {
         let peers = &self.group.as_ref().ok_or(PeerError::Embedded)?.peers;
         let address = self.host.address_of(host, Some(spec)).ok_or(PeerError::NoAddress)?;
+        let agents = &self.control.state().group;
+        if agents.of_host(host).is_some_and(|(member, _)| agents.may_be_too_old(member)) {
+            peers.check_build(Target { host, address: &address }).await?;
+        }
         let request = wire::agentpb::LookRequest {
             group,
             min_index,

@@ -77,7 +77,6 @@ pub use config_warnings::check_agent_file;
 pub use error::AgentError;
 pub use escape::escape_controls;
 pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
-pub use group_membership::catch_up::STATE_IS_BEHIND;
 pub use group_membership::succession::{GroupVerdict, VoterState};
 pub use health::tolerance_with_links;
 pub use hosts::observe_left_behind;

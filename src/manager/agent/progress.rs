@@ -32,8 +32,7 @@ pub(crate) const NO_SPEC: &str = "no spec has been applied yet. For a new cluste
 pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;
 /// The metadata key of a forwarded request. Such a request is not forwarded again.
 pub(crate) const FORWARDED: &str = "etcd-manager-passed-on";
-/// The value of [`FORWARDED`] from an agent that reports interrupts with a call. Older agents send
-/// `1` and disconnect instead.
+/// The value of [`FORWARDED`] that tells an agent of 1.3 that interrupts are reported with a call.
 pub(crate) const REPORTS_INTERRUPTS: &str = "2";
 
 /// The code of the lines that report the preparation of a restore.
@@ -45,17 +44,11 @@ pub(crate) enum Origin {
     Operator,
     /// A forwarding agent that reports an interrupt with a call.
     Agent,
-    /// An older forwarding agent, which reports an interrupt by disconnecting.
-    EarlierAgent,
 }
 
 impl Origin {
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
-        match request.metadata().get(FORWARDED) {
-            None => Self::Operator,
-            Some(value) if value == REPORTS_INTERRUPTS => Self::Agent,
-            Some(_) => Self::EarlierAgent,
-        }
+        if request.metadata().contains_key(FORWARDED) { Self::Agent } else { Self::Operator }
     }
 }
 

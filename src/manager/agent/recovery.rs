@@ -31,8 +31,8 @@ mod tests;
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use control::{
-    ControlError, ControlState, Entry, Leadership,
-    recovery::{Addresses, PREPARE_VERSION, REPAIR_VERSION, Recovery, RecoveryRequest},
+    ControlState, Entry, Leadership,
+    recovery::{Addresses, Recovery, RecoveryRequest},
 };
 
 use futures::{
@@ -79,7 +79,6 @@ pub(crate) async fn evidence(
 ) -> Result<EvidenceResponse, Status> {
     let confirmed = request.confirm_lost.as_slice();
     let spec = applied_spec(cluster)?;
-    announced_agents(cluster).await;
     let preview = preview::ask_all_hosts(cluster, &spec).await;
     let preview = preview.map_err(precondition)?.with_trusted_records(request.trust_records);
     if let Some(unknown) = unknown_host(&spec, &preview.request, confirmed) {
@@ -111,19 +110,14 @@ pub(crate) async fn evidence(
         view.outlook.warnings.extend(v2_keys::warning(&spec, &observation));
     }
     if request.restores {
-        refused = restore_refusal(cluster, &view).await.unwrap_or_default();
+        refused = restore::refusal(&view).unwrap_or_default();
     }
     if refused.is_empty() && (request.has_v2_keys || v2_keys::are_in(cluster, &view, file).await) {
-        refused = v2_keys::refusal(cluster, &spec, &observation).await.unwrap_or_default();
+        refused = observation.refusal_of_v2_keys(&spec).unwrap_or_default();
     }
     let has_majority = has_majority(cluster);
     let is_desired = view.verdict != Conclusion::Serves && in_progress == 0;
-    let old_agents = stock::old_agents(&cluster.control.state().group, &spec, &preview);
     // Without a quorum of agents the client has its own message and exit status.
-    if let Some(reason) = old_agents.filter(|_| is_desired && has_majority) {
-        view.block(reason.clone());
-        refused = reason;
-    }
     if refused.is_empty() && is_desired && has_majority {
         let admitted = admit_dry_run(cluster, request, &observation).await;
         refused = admitted.err().map_or_default(|error| error.to_string());
@@ -156,14 +150,6 @@ async fn admit_dry_run(
     observation: &plan::Observation,
 ) -> Result<(), RecoveryError> {
     cluster.admit(Operation::Rescue)?;
-    if request.trust_records {
-        let mut agents = cluster.control.state().group.clone();
-        agents.agents.retain(|_, agent| !request.confirm_lost.contains(&agent.host));
-        let hosts = agents.lacking(REPAIR_VERSION);
-        if !hosts.is_empty() {
-            return Err(ControlError::NotYet { hosts }.into());
-        }
-    }
     if request.restores {
         Box::pin(restore::await_settled(cluster, observation)).await?;
     }
@@ -190,18 +176,6 @@ fn has_majority(cluster: &AgentContext) -> bool {
 fn applied_spec(cluster: &AgentContext) -> Result<Arc<ClusterSpec>, Status> {
     let spec = cluster.spec().map_err(precondition)?;
     spec.ok_or_else(|| Status::failed_precondition("no spec has been applied yet"))
-}
-
-/// An agent that has just joined, as after `control recover`, counts as the oldest version until it
-/// has announced its own.
-async fn announced_agents(cluster: &AgentContext) -> control::GroupRecord {
-    drop(cluster.control.all_understand(PREPARE_VERSION).await);
-    cluster.control.state().group.clone()
-}
-
-async fn restore_refusal(cluster: &AgentContext, view: &View) -> Option<String> {
-    let known = cluster.control.all_understand(restore::entry_version(true)).await;
-    known.err().map(|error| error.to_string()).or_else(|| restore::refusal(view))
 }
 
 /// The error for the first host in `named` that has neither a node in the spec nor a voter.
@@ -280,18 +254,10 @@ async fn carry_out(
     }
     cluster.admit(Operation::Rescue)?;
     let spec = cluster.spec().map_err(RecoveryError::Spec)?.ok_or(RecoveryError::NoSpec)?;
-    let mut agents = announced_agents(cluster).await;
-    agents.agents.retain(|_, agent| !request.confirm_lost.contains(&agent.host));
-    if !agents.understands(restore::entry_version(request.restores)) {
-        return Err(RecoveryError::OldAgents);
-    }
     progress.note("checking all hosts".to_owned()).await;
     let (mut preview, serves) = observe(cluster, &spec, &request).await?;
     // Without clients to serve, a preparation gains nothing, and one failing host must not block the rescue (R19).
-    let prepares = request.restores
-        && serves
-        && agents.understands(PREPARE_VERSION)
-        && !cluster.control.state().awaits_restore;
+    let prepares = request.restores && serves && !cluster.control.state().awaits_restore;
     let Some(mut preparation) =
         Preparation::new(cluster, &spec, &preview, &request).filter(|_| prepares)
     else {
@@ -311,7 +277,6 @@ async fn carry_out(
         let observed = Box::pin(async {
             let running = Box::pin(back_up_and_observe(cluster, &spec, &request, progress));
             let preview = backup.insert(running.fuse()).await?;
-            // An older command sends no reports.
             if request.restore_id != 0 {
                 preparation.await_command(progress).await?;
             }
@@ -388,7 +353,7 @@ async fn commit(
     // With an agent of 1.3, the command applies them after the cluster has opened.
     let applies_users = request.applies_users
         && cluster.spec().ok().flatten().is_some_and(|it| !it.accounts.is_empty())
-        && cluster.control.state().group.lacking(control::recovery::USERS_VERSION).is_empty();
+        && cluster.control.all_understand(control::recovery::USERS_VERSION).await.is_ok();
     let recovery_request = RecoveryRequest {
         why,
         manual: true,
@@ -430,10 +395,6 @@ async fn observe(
     let observation = hosts::observe(cluster, spec).await;
     let serves = observation.members.known().is_some();
     let view = View::of_preview(&preview, &observation);
-    let old_agents = stock::old_agents(&cluster.control.state().group, spec, &preview);
-    if let Some(reason) = old_agents.filter(|_| view.verdict != Conclusion::Serves) {
-        return Err(RecoveryError::Blocked(reason));
-    }
     if request.restores {
         restore::await_settled(cluster, &observation).await?;
         return restore::refusal(&view)

@@ -166,8 +166,8 @@ impl RequestRouter {
     async fn check(&self, source: &str, text: &str) -> Result<(), SpecRefusal> {
         let loaded = load_draft(&self.cluster, source, text)?;
         backups::check(&self.cluster, &loaded.spec, true).await.map_err(SpecRefusal::Backups)?;
-        let version = moved_nodes::check(&self.cluster, &loaded).await?;
-        Ok(self.cluster.control.all_understand_soon(version).await?)
+        moved_nodes::check(&self.cluster, &loaded).await?;
+        Ok(self.cluster.control.all_understand_soon(loaded.spec.entry_version).await?)
     }
 
     /// Handles a dry run of `adopt`.

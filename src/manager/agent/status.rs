@@ -56,7 +56,7 @@ pub struct StatusReport {
     pub cluster_id: Option<String>,
     /// The cluster's permanent identity; absent before its bootstrap is prepared.
     pub uuid: Option<String>,
-    /// The cluster generation. Older agents do not report it.
+    /// The cluster generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
     /// The bootstrap phase: `prepared`, `started` or `formed`.
@@ -107,7 +107,7 @@ pub struct StatusReport {
     /// The zones and hosts whose loss would end the quorum. They raise no warning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub weak_points: Vec<spec::WeakPoint>,
-    /// Whether the agents have no quorum. Read it through [`StatusReport::agents_lack_quorum`].
+    /// Whether the agents have no quorum.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control_quorum_lost: bool,
     /// Whether the reporting agent was removed from the cluster, so that its view is out of date.
@@ -128,10 +128,10 @@ pub struct StatusReport {
     /// The newest recorded certificate of each user and application.
     #[serde(default)]
     pub client_certificates: Vec<client_certificates::ClientCertificateReport>,
-    /// Older agents send no list, so read it through [`StatusReport::problems`].
+    /// Absent until the document is complete, so read it through [`StatusReport::problems`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<Problem>>,
-    /// The step with which `status` ends. Older agents send only `advice`.
+    /// The step with which `status` ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Remedy>,
     /// Differences from the spec, and obstacles to convergence.
@@ -149,22 +149,11 @@ pub struct StatusReport {
     pub journal: Vec<JournalReport>,
 }
 
-/// The note by which builds e3bad29 and 23db566 report and recognise that the agents have no quorum.
-/// Do not reword it.
-const LEGACY_NO_QUORUM_NOTE: &str = "the agents have no quorum: nodes run on and are restarted when \
-    they crash, but nothing can be changed until a majority of the agents answers";
-
 impl StatusReport {
-    /// Like `control_quorum_lost`, but also understands the reports of older agents.
-    #[must_use]
-    pub fn agents_lack_quorum(&self) -> bool {
-        self.control_quorum_lost || self.notes.iter().any(|note| note == LEGACY_NO_QUORUM_NOTE)
-    }
-
     /// Whether no leader agent answers. Only it knows the content of the object stores.
     #[must_use]
     pub fn lacks_leader_agent(&self) -> bool {
-        self.agents_lack_quorum()
+        self.control_quorum_lost
             || self.hosts.iter().any(|it| it.role == RaftRole::Leader && !it.answers)
     }
 
@@ -186,7 +175,7 @@ impl StatusReport {
     /// The number of voters whose health is unknown.
     #[must_use]
     pub fn unknown_voters(&self) -> u32 {
-        // Older agents omit `non_voting`, but give no member ID for a node on a lost host.
+        // A node on a lost host has no member ID.
         let voters = self.members.iter().filter(|it| it.id.is_some() && !it.non_voting);
         let unknown = voters.filter(|it| it.health == MemberHealth::Unknown);
         let not_healthy = self.quorum.voters.saturating_sub(self.quorum.healthy);
@@ -262,7 +251,7 @@ pub struct BackupReport {
     /// The last verified backup.
     pub verified: Option<String>,
     pub verified_ms: Option<u64>,
-    /// The level of that verification. Older agents do not report it.
+    /// The level of that verification.
     #[serde(default)]
     pub verification_level: Option<base::VerificationLevel>,
     /// All writes before this time are stored on the reporting host; absent if deltas are disabled

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::event_terms::{EventKind, EventOutcome};
 
-/// Starts the reason of every inconclusive failure. Build e3bad29 drops the `is_inconclusive` field
-/// when it writes a snapshot of the control state, so this text must not be reworded.
+/// Starts the reason of every inconclusive failure. Snapshots that build e3bad29 wrote lack
+/// `is_inconclusive`, so this text must not be reworded.
 const COULD_NOT_VERIFY: &str = "could not verify backup ";
 
 /// The result of taking or verifying a backup.
@@ -50,7 +50,7 @@ pub struct BackupRecord {
     pub taken: Option<(TakenBackup, u64)>,
     /// The ID of the last verified backup and the time of its verification.
     pub verified: Option<(String, u64)>,
-    /// The level of `verified`. Older builds drop it, so no decision may depend on it.
+    /// The level of `verified`. An early build's state lacks it, so no decision may depend on it.
     #[serde(default, skip_serializing_if = "VerificationLevel::is_unknown")]
     pub verification_level: VerificationLevel,
     /// The latest failure, until the same operation succeeds.

@@ -1,4 +1,4 @@
-//! The record of members whose data differs from the majority's. Since version 12.
+//! The record of members whose data differs from the majority's.
 
 use std::fmt;
 
@@ -6,9 +6,6 @@ use base::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
 use crate::event_terms::{EventKind, EventOutcome};
-
-/// The entry version that introduced divergence entries.
-pub const DIVERGENCE_VERSION: u32 = 12;
 
 /// A change of a node's record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::event_terms::{EventKind, EventOutcome};
 
-/// The entry version that introduced [`DrainEntry`].
-pub const DRAIN_VERSION: u32 = 17;
-
 /// The holder of the lock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {

@@ -1,8 +1,6 @@
 //! The entries of the control log, which are the only commands that an agent acts on. Entries are
 //! versioned so that agents of different builds can share a log.
 
-mod version;
-
 use std::collections::BTreeMap;
 
 use base::{ClusterId, MemberId};
@@ -11,23 +9,22 @@ use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 
 use crate::{
-    backup::BackupEntry, divergence::DivergenceEntry, drain::DrainEntry, recovery::RecoveryEntry,
+    backup::BackupEntry,
+    divergence::DivergenceEntry,
+    drain::DrainEntry,
+    recovery::{RecoveryEntry, USERS_VERSION},
     trust::TrustEntry,
 };
 
 /// The highest entry version that this build reads and writes.
 pub const ENTRY_VERSION: u32 = 21;
-/// The entry version that introduced [`UnconfirmedRestart`].
-pub const UNCONFIRMED_RESTART_VERSION: u32 = 6;
-/// The entry version that introduced [`Task::Convert`].
-pub const CONVERSION_VERSION: u32 = 14;
-/// The entry version that every compatible build understands.
-pub(crate) const ENTRY_VERSION_LEAST: u32 = 3;
+/// The entry version of release 1.3, the oldest whose agents can share a group with this build.
+pub const ENTRY_VERSION_LEAST: u32 = spec::ENTRY_VERSION_LEAST;
 
 /// An entry and its metadata, as stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The lowest entry version that can decode `entry`.
+    /// The entry version that an agent needs to decode `entry`.
     pub version: u32,
     /// Ties an entry to the proposal that waits for it. Unique within one process.
     pub proposal: u64,
@@ -40,8 +37,7 @@ pub struct Envelope {
     /// `None` if the entry does not depend on leadership.
     #[serde(default, rename = "reign", skip_serializing_if = "Option::is_none")]
     pub leader_term: Option<u64>,
-    /// The origin of the request that caused the entry. For display only, so it needs no version:
-    /// an older build ignores it.
+    /// The origin of the request that caused the entry. For display only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<String>,
     pub entry: Entry,
@@ -70,26 +66,25 @@ pub enum Entry {
     Settled {
         outcome: GoalOutcome,
         reason: String,
-        /// The node that failed and was rolled back to its previous configuration. Since version 6.
+        /// The node that failed and was rolled back to its previous configuration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rolled_back: Option<String>,
     },
     /// Records a cluster that is about to be bootstrapped. Rejected once a cluster has formed (R2).
     LineagePrepared { lineage: Lineage },
     /// Takes over an existing cluster with its current members. Rejected once a cluster has formed.
-    /// Since version 8.
     Adopted { lineage: Lineage },
-    /// Stops managing an adopted cluster, which keeps running. Since version 8.
+    /// Stops managing an adopted cluster, which keeps running.
     Released {
         /// The cluster's name.
         cluster: String,
     },
-    /// Stops managing a cluster whose members all have plain systemd units. Since version 18.
+    /// Stops managing a cluster whose members all have plain systemd units.
     Ejected { cluster: String },
     /// Declares that the next cluster is formed only to receive a restored backup. Rejected if a
-    /// cluster has already started without this entry. Since version 10.
+    /// cluster has already started without this entry.
     RestoreAwaited,
-    /// Replaces the record of declared users and roles. Since version 15.
+    /// Replaces the record of declared users and roles.
     Accounts {
         declared: spec::accounts::Declared,
         /// The nodes whose open watches will outlast the next withdrawal of access. An agent of 1.3
@@ -98,7 +93,6 @@ pub enum Entry {
         open_watches: Vec<String>,
     },
     /// The prepared cluster must not admit clients until its authentication is enabled, or now may.
-    /// Since version 15.
     AuthAwaited { awaited: bool },
     /// The first node of the prepared cluster is about to start.
     LineageStarted,
@@ -140,14 +134,13 @@ pub enum Entry {
         archived: Option<String>,
     },
     /// A node's data was archived while its cluster is being destroyed. Resets the node's record.
-    /// Since version 4.
     #[serde(rename = "put-away")]
     Archived {
         node: String,
         /// The path of the archived data directory; `None` if the node had none.
         archived: Option<String>,
     },
-    /// The cluster has been destroyed permanently. Since version 4.
+    /// The cluster has been destroyed permanently.
     LineageEnded,
     /// Records a notable event, such as a node's exit, in the journal.
     #[serde(rename = "happened")]
@@ -160,44 +153,42 @@ pub enum Entry {
         /// The number of the run that exited, if the event is an exit.
         ended_run: Option<u64>,
     },
-    /// Pauses cluster changes until [`Entry::Resumed`]. Since version 3.
+    /// Pauses cluster changes until [`Entry::Resumed`].
     Paused {
         /// The operator's reason; may be empty.
         reason: String,
     },
-    /// Resumes cluster changes. Since version 3.
+    /// Resumes cluster changes.
     Resumed,
-    /// A change of the drain lock. Since version 17.
+    /// A change of the drain lock.
     Drain(DrainEntry),
-    /// A node is about to be restarted with a new configuration, which may be rolled back. Since
-    /// version 6.
+    /// A node is about to be restarted with a new configuration, which may be rolled back.
     #[serde(rename = "trial")]
     UnconfirmedRestart {
         node: String,
         #[serde(rename = "trial")]
         unconfirmed: UnconfirmedRestart,
     },
-    /// A [`UnconfirmedRestart`] has finished or failed. Since version 6.
+    /// A [`UnconfirmedRestart`] has finished or failed.
     #[serde(rename = "trial-ended")]
     RestartConcluded { node: String, end: RestartOutcome },
-    /// A step of a recovery. Since version 7.
+    /// A step of a recovery.
     Recovery(RecoveryEntry),
-    /// The result of a backup. Since version 9.
+    /// The result of a backup.
     Backup(BackupEntry),
-    /// A result of the comparison of members. Since version 12.
+    /// A result of the comparison of members.
     Divergence {
         node: String,
         /// The change to the node's divergence record.
         entry: DivergenceEntry,
     },
-    /// A host's issuer, issued certificates, or a revocation. Since version 13.
+    /// A host's issuer, issued certificates, or a revocation.
     Trust(TrustEntry),
-    /// A member is being replaced automatically. Since version 7.
+    /// A member is being replaced automatically.
     AutoReplaced { node: String, why: String },
-    /// An agent restarts its hung node, if `checked_at` is still the newest event. Since version 18.
+    /// An agent restarts its hung node, if `checked_at` is still the newest event.
     HungRestart { node: String, checked_at: u64 },
-    /// An operator abandoned the previous control group after it lost quorum permanently. Since
-    /// version 7.
+    /// An operator abandoned the previous control group after it lost quorum permanently.
     #[serde(rename = "group-given-up")]
     GroupAbandoned {
         /// The abandoned group's ID.
@@ -205,11 +196,11 @@ pub enum Entry {
         reason: String,
     },
     /// Reserves an epoch that another control group used for a cluster generation since abandoned,
-    /// so that no recovery reuses it. Since version 7.
+    /// so that no recovery reuses it.
     EpochUsed { epoch: u64 },
-    /// The defragmentation of a member starts or, with `None`, has ended. Since version 15.
+    /// The defragmentation of a member starts or, with `None`, has ended.
     Defragmentation { running: Option<Defragmentation> },
-    /// A new leader agent takes over. Cancels the tasks of earlier terms. Since version 2.
+    /// A new leader agent takes over. Cancels the tasks of earlier terms.
     #[serde(rename = "reign")]
     LeaderElected {
         /// The leader's control member ID.
@@ -217,7 +208,7 @@ pub enum Entry {
         /// The leader's raft term.
         term: u64,
     },
-    /// An agent announces its address and build. Since version 2.
+    /// An agent announces its address and build.
     Agent {
         /// The agent's control member ID.
         member: u64,
@@ -229,7 +220,7 @@ pub enum Entry {
         /// The highest entry version that the agent understands.
         entry_version: u32,
     },
-    /// Assigns a task for a node to the agent on its host. Since version 2.
+    /// Assigns a task for a node to the agent on its host.
     #[serde(rename = "order")]
     Task {
         node: String,
@@ -237,7 +228,7 @@ pub enum Entry {
         host: String,
         task: Task,
     },
-    /// A task succeeded, failed or was withdrawn. Since version 2.
+    /// A task succeeded, failed or was withdrawn.
     #[serde(rename = "order-done")]
     TaskDone {
         node: String,
@@ -247,7 +238,7 @@ pub enum Entry {
         done: bool,
         /// A description of the result.
         text: String,
-        /// Set if a [`Task::Move`] failed before it moved anything. Since version 5.
+        /// Set if a [`Task::Move`] failed before it moved anything.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         untouched: bool,
     },
@@ -265,10 +256,10 @@ pub enum GoalOutcome {
     /// Interrupted by the operator.
     #[serde(rename = "held")]
     Interrupted,
-    /// A host is unreachable. Work resumes automatically when it responds. Since version 2.
+    /// A host is unreachable. Work resumes automatically when it responds.
     Deferred,
     /// Changes are paused or no maintenance window is open. Work resumes automatically when that
-    /// changes. Since version 3.
+    /// changes.
     Postponed,
 }
 
@@ -317,7 +308,7 @@ pub enum Task {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         launch: Option<Launch>,
     },
-    /// Restart a node, this once without its initial corruption check. Since version 12.
+    /// Restart a node, this once without its initial corruption check.
     StartUnchecked,
     /// Stop the process; neither membership nor data change (R10).
     Stop {
@@ -334,14 +325,14 @@ pub enum Task {
         label: String,
     },
     /// Stop the node and move its data. After a copy across file systems, the source is archived
-    /// (R4). Once started, a move is retried until it completes. Since version 5.
+    /// (R4). Once started, a move is retried until it completes.
     Move {
         relocation: Relocation,
         /// The name of the archive.
         label: String,
     },
     /// Stop the node and give its data the format of the spec's binary. The node is not restarted
-    /// before its next [`Task::Start`]. Since version 14.
+    /// before its next [`Task::Start`].
     Convert {
         /// The epoch that the task is valid for.
         epoch: u64,
@@ -349,19 +340,17 @@ pub enum Task {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         launch: Option<Launch>,
     },
-    /// Stop the node, fence it for a recovery attempt and report the state of its data. Since
-    /// version 7.
+    /// Stop the node, fence it for a recovery attempt and report the state of its data.
     Fence {
         #[serde(rename = "order")]
         request: FenceRequest,
     },
-    /// Durably accept the seed chosen by the attempt that fenced this node. Since version 7.
+    /// Durably accept the seed chosen by the attempt that fenced this node.
     Accept { attempt: Attempt, choice: Choice },
     /// Build a snapshot file from the seed's data directory and its entire log, without modifying
-    /// the directory. Since version 7.
+    /// the directory.
     Image { attempt: Attempt, choice: Choice },
-    /// Fetch the image and build a new data directory from it, next to the current one. Since
-    /// version 7.
+    /// Fetch the image and build a new data directory from it, next to the current one.
     Stage {
         attempt: Attempt,
         choice: Choice,
@@ -374,14 +363,13 @@ pub enum Task {
         /// The name and peer URLs of each member of the new cluster generation.
         members: BTreeMap<String, Vec<String>>,
     },
-    /// Archive the current data directory (R4) and move the staged one into its place. Since
-    /// version 7.
+    /// Archive the current data directory (R4) and move the staged one into its place.
     Install {
         choice: Choice,
         /// The name of the archive.
         label: String,
     },
-    /// Run this host's operator hook. Since version 3.
+    /// Run this host's operator hook.
     Hook(HookCall),
     /// Transfer etcd leadership from this node to the member `to` (R11).
     MoveLeader { to: MemberId },
@@ -416,6 +404,18 @@ pub struct Defragmentation {
 }
 
 impl Entry {
+    /// The entry version that an agent needs to read this entry.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        match self {
+            Self::Recovery(RecoveryEntry::Begin { request, .. }) if request.applies_users => {
+                USERS_VERSION
+            }
+            Self::Spec { needs, .. } => ENTRY_VERSION_LEAST.max(*needs),
+            _ => ENTRY_VERSION_LEAST,
+        }
+    }
+
     /// Creates a journal entry that concerns no particular node.
     #[must_use]
     pub fn event(text: String) -> Self {

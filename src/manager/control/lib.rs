@@ -40,11 +40,11 @@ mod trust;
 pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
 pub use build_name::{build_name, set_build_name};
-pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
-pub use drain::{DRAIN_VERSION, Drain, DrainEntry, DrainPhase};
+pub use divergence::{Divergence, DivergenceEntry, Finding};
+pub use drain::{Drain, DrainEntry, DrainPhase};
 pub use entry::{
-    CONVERSION_VERSION, Defragmentation, ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall,
-    RestartOutcome, Task, UNCONFIRMED_RESTART_VERSION, UnconfirmedRestart,
+    Defragmentation, ENTRY_VERSION, ENTRY_VERSION_LEAST, Entry, Envelope, GoalOutcome, HookCall,
+    RestartOutcome, Task, UnconfirmedRestart,
 };
 pub use error::ControlError;
 pub use event_terms::{EventKind, EventOutcome};

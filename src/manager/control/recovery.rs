@@ -19,23 +19,11 @@ use uuid::Uuid;
 pub use self::entry::RecoveryEntry;
 use crate::salvage::Salvage;
 
-/// The entry version that introduced recoveries.
-pub const RECOVERY_VERSION: u32 = 7;
-/// The entry version that introduced restores: recoveries that use a backup even if logs are
-/// intact.
-pub const RESTORE_VERSION: u32 = 9;
-/// The entry version of agents that can fence stock etcd.
-pub const STOCK_VERSION: u32 = 14;
-/// The entry version that introduced [`RecoveryRequest::trust`], [`Phase::Failed`], repairs that
-/// keep a node's settings, and [`crate::Defragmentation`].
-pub const REPAIR_VERSION: u32 = 15;
-/// The entry version of agents that prepare a restore while the cluster serves.
-pub const PREPARE_VERSION: u32 = 19;
 /// The entry version that introduced [`RecoveryRequest::applies_users`].
 pub const USERS_VERSION: u32 = 21;
 
 /// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still
-/// stops at objections. An older agent takes it for a number, and aborts on an unknown loss.
+/// stops at objections.
 pub const ANY_AMOUNT: u64 = u64::MAX;
 
 /// One recovery attempt.
@@ -62,10 +50,10 @@ pub struct Recovery {
     /// Voters whose hosts have accepted the choice, durably.
     #[serde(default)]
     pub accepted: BTreeSet<MemberId>,
-    /// The hosts whose delta recorders have stored their buffers, and the access control that each observed last. Since version 12.
+    /// The hosts whose delta recorders have stored their buffers, and the access control that each observed last.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recorders: BTreeMap<String, Option<Access>>,
-    /// How the log was combined with backups and deltas. Since version 12.
+    /// How the log was combined with backups and deltas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salvage: Option<Salvage>,
     /// The image of the seed.
@@ -108,13 +96,12 @@ pub struct RecoveryRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotFile>,
     /// The version that `etcd-node` keeps, such as `3.7`, whatever the version of the data's source.
-    /// Absent for 3.5. Since version 14.
+    /// Absent for 3.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_version: Option<String>,
-    /// How far the member records of rebooted hosts are trusted. Since version 15.
+    /// How far the member records of rebooted hosts are trusted.
     #[serde(default, skip_serializing_if = "RecordTrust::is_strict")]
     pub trust: RecordTrust,
-    /// Since version 15.
     #[serde(default, skip_serializing_if = "Addresses::is_unchanged")]
     pub addresses: Addresses,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -124,13 +111,11 @@ pub struct RecoveryRequest {
     pub applies_users: bool,
 }
 
-/// The preparation whose data directories a restore may use. An older agent ignores it, and builds
-/// the same directories itself.
+/// The preparation whose data directories a restore may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
     pub id: u64,
     /// The revision that the prepared data exceeds, unless the usual bump leads above it anyway.
-    /// Since version 19.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision_ceiling: Option<i64>,
 }
@@ -153,11 +138,9 @@ pub struct SnapshotFile {
     /// The absolute path on that host.
     pub path: String,
     /// Whether to use the file even if logs are intact, because an operator wants an earlier state.
-    /// Since version 9.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restores: bool,
-    /// How a host can make the same file from its own backups; empty if it cannot. An older agent
-    /// ignores it, and downloads the file.
+    /// How a host can make the same file from its own backups; empty if it cannot.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub recipe: String,
 }
@@ -186,7 +169,7 @@ pub enum Phase {
     Closed,
     /// The recovery was aborted, and the old generation may run again.
     Aborted,
-    /// The new generation is in force, but did not serve. Since version 15.
+    /// The new generation is in force, but did not serve.
     Failed,
 }
 
@@ -212,11 +195,10 @@ pub struct Image {
     /// The revision of the key space in the file.
     pub revision: i64,
     /// Set until a test member has served the image. The new generation cannot open before that.
-    /// Since version 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unverified: bool,
     /// Whether the members are built without the file's alarms. All hosts must do the same, or the
-    /// members would apply different writes. Since version 14.
+    /// members would apply different writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub clears_alarms: bool,
 }

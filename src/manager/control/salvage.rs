@@ -5,10 +5,6 @@ use std::fmt;
 use lineage::{Loss, Objection};
 use serde::{Deserialize, Serialize};
 
-/// The entry version that introduced [`Salvage`], recorder reports and verification of an image
-/// concurrently with staging.
-pub const SALVAGE_VERSION: u32 = 12;
-
 /// The revisions of the replaced epoch that one backup directory or object store covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceCoverage {

@@ -62,11 +62,10 @@ pub struct ControlState {
     pub settled: Option<Settled>,
     /// The current cluster generation and its bootstrap phase.
     pub lineage: Option<LineageRecord>,
-    /// While set, nodes serve no keys and no backups are taken. A restore clears it. Since version
-    /// 10.
+    /// While set, nodes serve no keys and no backups are taken. A restore clears it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_restore: bool,
-    /// The etcd users and roles. Since version 15.
+    /// The etcd users and roles.
     #[serde(default, skip_serializing_if = "AccountRecord::is_empty")]
     pub accounts: AccountRecord,
     /// The step that has started and has no recorded outcome yet.
@@ -96,20 +95,20 @@ pub struct ControlState {
     /// The latest spec revision that was applied completely.
     pub reached_revision: u64,
     /// The latest spec revision for which a step has started, which shows that its plan was not
-    /// refused. Builds before entry version 6 do not track it. A plan is then validated as if no
+    /// refused. An early build's state lacks it. A plan is then validated as if no
     /// step had run, which is stricter.
     #[serde(default)]
     #[serde(rename = "begun_revision")]
     pub started_revision: u64,
     /// Set while cluster changes are paused.
     pub paused: Option<Pause>,
-    /// The holder of the drain lock. Since version 17.
+    /// The holder of the drain lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
     /// The last cluster that was destroyed or released. Its spec no longer applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destroyed: Option<Destroyed>,
-    /// The recovery in progress. Since version 7.
+    /// The recovery in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
     /// Finished recoveries, oldest first.
@@ -125,22 +124,21 @@ pub struct ControlState {
     /// agent announces itself on that host.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost: BTreeMap<String, String>,
-    /// The backup status. Since version 9.
+    /// The backup status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupRecord>,
     /// Members that were replaced automatically, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replacement>,
-    /// The wall times of the latest restarts of hung processes. Since version 18.
+    /// The wall times of the latest restarts of hung processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hung_restarts_ms: Vec<u64>,
-    /// Outvoted members by node. A record outlives its member until the CORRUPT alarm is cleared. Since version 12.
+    /// Outvoted members by node. A record outlives its member until the CORRUPT alarm is cleared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub divergent: BTreeMap<String, Divergence>,
-    /// The hosts' issuers and the revoked certificates. Since version 13.
+    /// The hosts' issuers and the revoked certificates.
     #[serde(default, skip_serializing_if = "TrustRecord::is_empty")]
     pub trust: TrustRecord,
-    /// Since version 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defragmentation: Option<Defragmentation>,
     /// The agents and their leader.
@@ -231,11 +229,11 @@ pub struct NodeRecord {
     /// The result of the node's last task.
     #[serde(rename = "order")]
     pub last_task: Option<TaskEnd>,
-    /// The node's unconfirmed restart, if any. Since version 6.
+    /// The node's unconfirmed restart, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "trial")]
     pub unconfirmed: Option<UnconfirmedRestart>,
-    /// The latest conversion of the node's data. Since version 14.
+    /// The latest conversion of the node's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversion: Option<Conversion>,
 }

@@ -9,14 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::event_terms::{EventKind, EventOutcome};
 
-/// The entry version that introduced [`TrustEntry`].
-const TRUST_VERSION: u32 = 13;
-/// The entry version that introduced the holders of certificates.
-const HOLDERS_VERSION: u32 = 15;
-/// The entry version that introduced the stored CA.
-const STORED_CA_VERSION: u32 = 16;
-/// The entry version that introduced [`Offboarding`].
-const OFFBOARDING_VERSION: u32 = 20;
 /// The most certificates that agents register, because every snapshot includes them.
 pub const ISSUED_MAX: usize = 10_000;
 /// The most names or serial numbers that one event lists.
@@ -38,15 +30,15 @@ pub enum TrustEntry {
     HostRemoved { host: String },
     /// Revokes a certificate at an operator's request.
     Revoked { serial: String },
-    /// Revokes the certificates of a user or application. Since version 15.
+    /// Revokes the certificates of a user or application.
     HolderRevoked { holder: String, serials: Vec<String> },
-    /// Copies revocations that the log lacks from a host's list. Since version 15.
+    /// Copies revocations that the log lacks from a host's list.
     RevocationsImported { host: String, serials: Vec<String> },
-    /// Records certificates, and forgets those that expired long before `now_ms`. Since version 15.
+    /// Records certificates, and forgets those that expired long before `now_ms`.
     Registered { certificates: Vec<IssuedCertificate>, now_ms: u64 },
-    /// Replaces the encrypted CA that is stored with the backups. Since version 16.
+    /// Replaces the encrypted CA that is stored with the backups.
     CaStored { ca: EncryptedCa },
-    /// Records the start of an `offboard`, or with `None` its end. Since version 20.
+    /// Records the start of an `offboard`, or with `None` its end.
     Offboarding { run: Option<Offboarding> },
 }
 
@@ -60,17 +52,6 @@ pub struct Offboarding {
 }
 
 impl TrustEntry {
-    pub(crate) const fn version(&self) -> u32 {
-        match self {
-            Self::Issuer { .. } | Self::HostRemoved { .. } | Self::Revoked { .. } => TRUST_VERSION,
-            Self::HolderRevoked { .. }
-            | Self::RevocationsImported { .. }
-            | Self::Registered { .. } => HOLDERS_VERSION,
-            Self::CaStored { .. } => STORED_CA_VERSION,
-            Self::Offboarding { .. } => OFFBOARDING_VERSION,
-        }
-    }
-
     /// The kind, description and outcome of the entry's event.
     pub(crate) fn event(&self) -> (EventKind, String, EventOutcome) {
         let what = match self {
@@ -109,13 +90,12 @@ pub struct TrustRecord {
     /// The serial numbers of each host's issuers, by the subject of their CA.
     pub issuers: BTreeMap<String, BTreeMap<String, String>>,
     pub revoked: BTreeSet<String>,
-    /// The certificates of users and applications, by serial number. Since version 15.
+    /// The certificates of users and applications, by serial number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issued: BTreeMap<String, IssuedCertificate>,
-    /// The CA for the rebuild kit. Since version 16.
+    /// The CA for the rebuild kit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<EncryptedCa>,
-    /// Since version 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offboarding: Option<Offboarding>,
 }

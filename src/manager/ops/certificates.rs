@@ -95,7 +95,7 @@ pub async fn register_and_update(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) {
-    if report.members.is_empty() || report.agents_lack_quorum() {
+    if report.members.is_empty() || report.control_quorum_lost {
         return;
     }
     let Some(ledger) =

@@ -8,7 +8,7 @@ use crate::outcome::{Failure, NO_QUORUM, REFUSED};
 /// Fails as the real request would, if the agents have no quorum or there is an `obstacle`.
 pub fn check(report: &StatusReport, obstacle: Option<String>) -> Result<(), Failure> {
     let (code, cause) = match obstacle {
-        _ if report.agents_lack_quorum() => (NO_QUORUM, "the agents have no quorum".to_owned()),
+        _ if report.control_quorum_lost => (NO_QUORUM, "the agents have no quorum".to_owned()),
         Some(cause) => (REFUSED, cause),
         None => return Ok(()),
     };

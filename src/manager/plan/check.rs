@@ -52,7 +52,6 @@ const RULES: &[fn(&CheckInput<'_>) -> Vec<Note>] = &[
     upgrades::needed_patches_come_first,
     upgrades::upgraded_members_list_the_same_members,
     upgrades::no_empty_passwords_on_the_way_to_3_5,
-    upgrades::no_agent_crashes_3_4_members,
     upgrades::no_log_form_that_is_gone,
     v2::v2_data_is_not_left_behind,
 ];

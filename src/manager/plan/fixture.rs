@@ -71,8 +71,6 @@ impl PlanFixture {
             stopped: [].into(),
             drained: [].into(),
             lost: [].into(),
-            agents_calling_auth_status: Vec::new(),
-            agents_without_conversion: Vec::new(),
             divergent: [].into(),
             is_started: false,
         };

@@ -108,13 +108,13 @@ pub struct NodeObservation {
     /// The spec's data directory, if it differs from the one that `data_dir` describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Fact<MoveTarget>>,
-    /// The state of its disk. Older agents omit this.
+    /// The state of its disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// Why it cannot listen on the spec's addresses. Older agents omit this.
+    /// Why it cannot listen on the spec's addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_listen: Option<String>,
-    /// Why it cannot start with the spec's certificates. Older agents omit this.
+    /// Why it cannot start with the spec's certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bad_certificates: Option<String>,
     /// Why authentication would prevent the manager from changing members. Unknown until a new user
@@ -125,7 +125,7 @@ pub struct NodeObservation {
     /// is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bad_password: Option<String>,
-    /// Whether authentication was enabled when last observed. Older agents omit this.
+    /// Whether authentication was enabled when last observed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_auth: bool,
     /// The result of a linearizable read through this node. A stopped node is `Known(Unhealthy)`.
@@ -148,7 +148,7 @@ pub struct NodeObservation {
     /// Whether that binary is an `etcd-node` whose version `etcd-version` selects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_version_setting: bool,
-    /// The facts that limit a change of binary. Older agents omit this.
+    /// The facts that limit a change of binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compatibility: Option<Compatibility>,
 }
@@ -226,7 +226,7 @@ impl NodeObservation {
     }
 }
 
-/// The fact for a binary whose version was not queried. Older agents send and compare this exact
+/// The fact for a binary whose version was not queried. Agents of 1.3 send and compare this exact
 /// text.
 pub fn program_not_asked() -> Fact<String> {
     Fact::Unknown("it was not asked".to_owned())
@@ -394,7 +394,7 @@ pub struct MemberStatus {
     pub revision: Revision,
     /// Size of its backend, in bytes.
     pub db_bytes: u64,
-    /// The same without free pages. etcd 3.3 and earlier agents do not report it.
+    /// The same without free pages. etcd 3.3 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub db_in_use_bytes: Option<u64>,
     pub version: String,
@@ -426,11 +426,6 @@ pub struct History {
     pub drained: BTreeSet<String>,
     /// The nodes on hosts confirmed lost, mapped to those hosts. No step waits for them.
     pub lost: BTreeMap<String, String>,
-    /// The host and build of each agent whose delta recorder calls `AuthStatus` even while a member
-    /// runs etcd 3.4.
-    pub agents_calling_auth_status: Vec<String>,
-    /// The host and build of each agent that cannot convert a data directory.
-    pub agents_without_conversion: Vec<String>,
     /// Nodes whose member was outvoted in a comparison of hashes. The next apply replaces them (R5).
     pub divergent: BTreeSet<String>,
     /// Whether a step has already run for this spec. The spec was checked as a whole before that,

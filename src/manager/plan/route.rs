@@ -4,7 +4,7 @@
 use spec::{Launch, NodeSpec};
 
 use crate::{
-    observation::{AgentState, Fact, History, Observation, Process},
+    observation::{History, Observation, Process},
     table,
 };
 
@@ -16,11 +16,6 @@ pub(crate) fn obstacle(
     history: &History,
 ) -> Option<String> {
     let observed = observation.node(&node.name)?;
-    let agents = &history.agents_without_conversion;
-    // An agent that the plan starts is of this build.
-    if !agents.is_empty() && observation.agent != Fact::Known(AgentState::Absent) {
-        return Some(format!("the agent on {} is too old to convert data", agents.join(", ")));
-    }
     if !observed.compatibility.as_ref().is_some_and(|facts| facts.converts) {
         return Some("its `etcd-node` is too old to convert data".to_owned());
     }

@@ -48,11 +48,11 @@ mod tests {
                  max-loss = {limit}\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n"
             );
             let loaded = crate::parse(Path::new("/etc/cluster.toml"), &text).ok()?;
-            Some((loaded.warnings.len(), loaded.spec.entry_version))
+            Some(loaded.warnings.len())
         };
-        assert_eq!(load("/usr/bin/etcd", "10000"), Some((1, 7)));
-        assert_eq!(load("/usr/bin/etcd-node", "10000"), Some((0, 7)));
-        assert_eq!(load("/usr/bin/etcd", "\"any\""), Some((0, 14)));
+        assert_eq!(load("/usr/bin/etcd", "10000"), Some(1));
+        assert_eq!(load("/usr/bin/etcd-node", "10000"), Some(0));
+        assert_eq!(load("/usr/bin/etcd", "\"any\""), Some(0));
         assert_eq!(load("/usr/bin/etcd", "\"all\""), None);
     }
 }

@@ -57,8 +57,7 @@ pub struct ClusterSpec {
     pub is_tls_transition: bool,
     /// The file that this was read from.
     pub source: PathBuf,
-    /// The control entry version that introduced the newest section or key in the file. Older
-    /// builds reject the file.
+    /// The control entry version that an agent needs to read the file.
     pub entry_version: u32,
 }
 

@@ -42,10 +42,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_spec_with_the_key_passes_it_and_needs_current_agents() {
+    fn only_a_spec_with_the_key_passes_it() {
         let (plain, keyed) = (draft("").unwrap(), draft("etcd-version = '3.6'").unwrap());
-        assert_eq!((plain.etcd_version, plain.entry_version), (None, 1));
-        assert_eq!((keyed.etcd_version, keyed.entry_version), (Some(NodeVersion::V3_6), 14));
+        assert_eq!((plain.etcd_version, keyed.etcd_version), (None, Some(NodeVersion::V3_6)));
         assert_eq!(launch_of("").etcd_version(), None);
         let changes = launch_of("").changes(&launch_of("etcd-version = '3.6'"));
         assert!(changes.len() == 1 && changes[0].is_of_program(), "{changes:?}");

@@ -162,17 +162,9 @@ pub(crate) fn keys(node: &Section, defaults: &Section) -> BTreeMap<String, Strin
     keys
 }
 
-/// A flag that needs entry version 15.
-pub(crate) const MEMBER_LIST_AUTH: &str = "member-list-requires-auth";
-
-/// Whether builds before entry version 14 reject this flag or value.
+/// Whether no spec that a build before 1.0 stored can have this flag or value.
 pub(crate) fn is_new(key: &str, value: &str) -> bool {
     table::find(key).is_none() || (key, value) == ("v2-deprecation", "write-only-skip-check")
-}
-
-/// Whether any of the sections has a flag that needs entry version 14.
-pub(crate) fn has_new<'a>(mut sections: impl Iterator<Item = &'a Section>) -> bool {
-    sections.any(|section| pairs(section, "flags").any(|(key, value)| is_new(&key, &value)))
 }
 
 /// Reports a setting that one table gives different values under two names.

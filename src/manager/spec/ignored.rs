@@ -7,7 +7,7 @@ use base::{
 
 use crate::{
     cluster::NodeSpec,
-    flags::{MEMBER_LIST_AUTH, is_new},
+    flags::is_new,
     tls::{RESTRICT_PEERS, peers},
 };
 
@@ -74,7 +74,7 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
             format!("etcd {version} added it"),
             format!(", or set `binary` to stock etcd {version} or later"),
         ),
-        Gap::Removed if name == MEMBER_LIST_AUTH => {
+        Gap::Removed if name == "member-list-requires-auth" => {
             ("only etcd-node has it; current etcd always requires a user".to_owned(), String::new())
         }
         Gap::Removed => ("only earlier versions of etcd have it".to_owned(), String::new()),

@@ -67,6 +67,7 @@ pub use diagnostic::{Code, Diagnostic, SpecErrors};
 pub use flags::{ELECTION_MS, ELECTION_MS_MAX, HEARTBEAT_MS};
 pub use goal::{ApplyOptions, Goal, GoalKind};
 pub use ignored::IgnoredSetting;
+pub use keys::ENTRY_VERSION_LEAST;
 pub use launch::{Launch, LaunchChange, command_line, environment, launch};
 pub use lineage::{InitialState, Joined, Lineage, first_incarnation};
 pub use load::{Loaded, load, load_despite_errors, parse, parse_draft, state_dir};

@@ -44,11 +44,6 @@ pub(crate) fn read(section: &Section, report: &mut Report<'_>) -> Option<Metrics
     address
 }
 
-/// Whether the key has the form `:PORT`, which builds before entry version 13 reject.
-pub(crate) fn has_only_a_port(section: &Section) -> bool {
-    section.text("metrics").is_some_and(|given| given.value.starts_with(':'))
-}
-
 /// Rejects the address of one machine in a spec for several.
 pub(crate) fn check(section: &Section, has_several_hosts: bool, report: &mut Report<'_>) {
     let Some(given) = section.text("metrics") else { return };
@@ -77,12 +72,9 @@ mod tests {
     #[test]
     fn a_port_alone_means_the_agents_own_address() {
         let own = "10.0.0.2".parse().ok();
-        for (given, served, version) in
-            [(":2377", "10.0.0.2:2377", 13), ("0.0.0.0:2377", "0.0.0.0:2377", 1)]
-        {
+        for (given, served) in [(":2377", "10.0.0.2:2377"), ("0.0.0.0:2377", "0.0.0.0:2377")] {
             let spec = parse_draft("/c.toml".as_ref(), &text(given)).unwrap().spec;
             assert_eq!(spec.running.metrics.unwrap().on(own).to_string(), served);
-            assert_eq!(spec.entry_version, version);
         }
     }
 

@@ -16,8 +16,8 @@ use crate::{
 
 const OR_STOCK: &str = "or set `binary` to the path of a stock etcd";
 
-/// Whether the node is an `etcd-node` with `enable-v2`, which builds before entry version 14 refuse.
-pub(crate) fn serves_v2_with_etcd_node(node: &NodeSpec) -> bool {
+/// Whether the node is an `etcd-node` with `enable-v2`.
+fn serves_v2_with_etcd_node(node: &NodeSpec) -> bool {
     is_etcd_node(node) && node.flags.get("enable-v2").is_some_and(|it| parse_bool(it) == Ok(true))
 }
 
@@ -151,18 +151,18 @@ mod tests {
     }
 
     #[test]
-    fn api_v2_on_etcd_node_needs_version_3_5_and_entry_version_14() {
-        let entry_version = |version: &str, binary: &str| {
+    fn api_v2_on_etcd_node_needs_version_3_5() {
+        let is_valid = |version: &str, binary: &str| {
             let text = format!(
                 "[cluster]\nname = 'c'\n{version}\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n\
                  binary = '{binary}'\nflags = {{ enable-v2 = true }}\n"
             );
-            parse_draft("/c.toml".as_ref(), &text).ok().map(|it| it.spec.entry_version)
+            parse_draft("/c.toml".as_ref(), &text).is_ok()
         };
-        assert_eq!(entry_version("", "/usr/bin/etcd"), Some(1));
-        assert_eq!(entry_version("", "in-tree"), Some(14));
-        assert_eq!(entry_version("", "/opt/etcd-node"), Some(14));
-        assert_eq!(entry_version("etcd-version = '3.5'", "in-tree"), Some(14));
-        assert_eq!(entry_version("etcd-version = '3.6'", "in-tree"), None);
+        assert!(is_valid("", "/usr/bin/etcd"));
+        assert!(is_valid("", "in-tree"));
+        assert!(is_valid("", "/opt/etcd-node"));
+        assert!(is_valid("etcd-version = '3.5'", "in-tree"));
+        assert!(!is_valid("etcd-version = '3.6'", "in-tree"));
     }
 }

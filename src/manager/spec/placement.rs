@@ -167,7 +167,7 @@ mod tests {
             crate::parse("/c.toml".as_ref(), &format!("{node}\nleader = '{value}'"))
         };
         assert_eq!(parse("avoid").unwrap().spec.nodes[0].leader, LeaderPreference::Avoid);
-        assert_eq!(parse("any").unwrap().spec.entry_version, 17);
+        assert_eq!(parse("any").unwrap().spec.nodes[0].leader, LeaderPreference::Any);
         assert!(parse("never").unwrap_err().to_string().contains("`prefer`, `any` or `avoid`"));
     }
 

@@ -54,8 +54,6 @@ pub(crate) struct Section {
     /// All keys that are present, including those of the wrong type, which must not also be
     /// reported as missing.
     given: BTreeMap<&'static str, Range<usize>>,
-    /// Whether a value is written in days, weeks or a size unit.
-    has_units: bool,
 }
 
 macro_rules! getter {
@@ -107,13 +105,7 @@ impl RawSpec {
         self.sections.get(&table).unwrap_or(&self.none)
     }
 
-    /// Whether any value is written in days, weeks or a size unit.
-    pub(crate) fn has_units(&self) -> bool {
-        self.sections.values().chain(&self.nodes).any(|section| section.has_units)
-    }
-
-    /// The highest [`Key::since`](crate::keys::Key::since) of the file's keys. An older build also rejects an
-    /// empty table that it does not know, so a table counts like its oldest key.
+    /// The highest [`Key::since`](crate::keys::Key::since) of the file's keys.
     pub(crate) fn newest_key(&self) -> Option<u32> {
         let lists =
             [(Table::Node, &self.nodes), (Table::Role, &self.roles), (Table::User, &self.users)];
@@ -121,8 +113,7 @@ impl RawSpec {
             lists.into_iter().flat_map(|(table, all)| all.iter().map(move |it| (table, it)));
         let sections = self.sections.iter().map(|(table, it)| (*table, it)).chain(listed);
         let versions = sections.flat_map(|(table, section)| {
-            let given = table.keys().filter(|key| section.given(key.name).is_some());
-            given.map(|key| key.since).chain(table.keys().map(|key| key.since).min())
+            table.keys().filter(|key| section.given(key.name).is_some()).map(|key| key.since)
         });
         versions.max()
     }
@@ -262,7 +253,6 @@ fn read_section(
             None => unknown_key(table, name, report),
             Some(key) => {
                 section.given.insert(key.name, name.span());
-                section.has_units |= units::are_used(key.kind, value.get_ref());
                 if let Some(value) = read_value(key, value, report) {
                     section.values.insert(key.name, value);
                 }

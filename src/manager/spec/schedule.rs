@@ -106,7 +106,7 @@ pub(crate) fn next_time(
     next().and_then(|due| SystemTime::try_from(due).ok()).ok_or(ScheduleError::Never)
 }
 
-/// Other dialects are rejected with advice instead of translated, because older agents must read
+/// Other dialects are rejected with advice instead of translated, because agents of 1.3 must read
 /// the same spec.
 fn fields_and_zone<'a>(words: &'a [&'a str]) -> Result<(&'a [&'a str], TimeZone), ScheduleError> {
     let first = words.first().copied().unwrap_or_default();

@@ -87,7 +87,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
     tls::transition::check_gateway(&tls, raw.section(Table::Tls), &nodes, report);
-    let entry_version = entry_version(raw, &nodes);
+    let entry_version = entry_version(raw);
     let has_open_peer_port = tls.leaves_peer_port_open(&nodes);
     let spec = ClusterSpec {
         name: name?,
@@ -118,24 +118,11 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     Some(spec)
 }
 
-/// The entry version needed to parse the file: that of its newest key, or of a value that older builds reject.
-fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
-    let with_flags = || raw.nodes.iter().chain([raw.section(Table::Defaults)]);
-    let values = [
-        (11, backup::has_stores(raw.section(Table::Backup))),
-        (13, raw.has_units() || metrics::has_only_a_port(raw.section(Table::Agent))),
-        (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
-        (14, flags::has_new(with_flags())),
-        (14, with_flags().any(crate::variables::has_new)),
-        (14, nodes.iter().copied().any(crate::node_limits::serves_v2_with_etcd_node)),
-        (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
-        // An empty list has no keys.
-        (15, raw.has(Table::User) || raw.has(Table::Role)),
-        (18, accounts::has_address(raw)),
-        (21, raw.has(Table::Backup) && raw.section(Table::Backup).given("to").is_none()),
-    ];
-    let values = values.into_iter().filter_map(|(version, is_used)| is_used.then_some(version));
-    values.chain(raw.newest_key()).max().unwrap_or(1)
+/// The entry version that an agent needs to parse the file.
+fn entry_version(raw: &RawSpec) -> u32 {
+    // Release 1.3 requires `to` in a [backup] table.
+    let omits_to = raw.has(Table::Backup) && raw.section(Table::Backup).given("to").is_none();
+    raw.newest_key().max(omits_to.then_some(21)).unwrap_or(crate::ENTRY_VERSION_LEAST)
 }
 
 fn required_name(raw: &RawSpec, cluster: &Section, report: &mut Report<'_>) -> Option<String> {
@@ -411,14 +398,13 @@ mod tests {
     fn a_user_comes_with_the_file_of_its_password() {
         let text = format!("{SPEC}[auth]\nuser = \"root\"\npassword-file = \"secret/root\"\n");
         let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
-        assert_eq!(spec.entry_version, 4, "an earlier build does not know it");
         let auth = spec.auth.unwrap();
         assert_eq!(
             (auth.user.as_str(), auth.password_file.to_str()),
             ("root", Some("/c/secret/root"))
         );
         let plain = parse("/c/cluster.toml".as_ref(), SPEC).unwrap().spec;
-        assert_eq!((plain.entry_version, plain.auth), (1, None));
+        assert_eq!(plain.auth, None);
         for half in ["user = \"root\"", "password-file = \"x\""] {
             let text = format!("{SPEC}[auth]\n{half}\n");
             let errors = parse("/c/cluster.toml".as_ref(), &text).unwrap_err();

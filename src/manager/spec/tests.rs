@@ -244,18 +244,12 @@ fn the_documented_defaults_are_the_real_ones() {
 }
 
 #[test]
-fn a_table_needs_the_build_that_knows_it_even_if_it_is_empty() {
+fn only_keys_that_are_newer_than_the_release_raise_the_entry_version() {
     for (table, version) in [
-        ("[log]", 1),
-        ("[auth]", 4),
-        ("[recovery]", 7),
-        ("[supervise]\nrestart-hung-after = '1m'", 18),
-        ("[backup]\nto = '/b'\nfit-disk = true", 19),
-        ("[backup]\nto = '/b'\nmax-copy-bytes-per-second = '1MiB'", 19),
-        ("[backup]\nto = '/b'\nmax-local-bytes = '1GiB'", 19),
-        ("[space]\ncompact-percent = 60", 18),
-        ("[space]\n# auto = true", 10),
-        ("[backup]\nto = \"/b\"\njitter = \"1s\"", 10),
+        ("[auth]", 20),
+        ("[backup]\nto = '/b'\nfit-disk = true", 20),
+        ("[backup]\nto = '/b'\nenabled = true", 21),
+        ("[backup]", 21),
     ] {
         let node = "[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n";
         let text = format!("[cluster]\nname = \"c\"\n{table}\n{node}");

@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use base::flags::{self, Kind as FlagKind};
-use toml::de::DeValue;
-
-use crate::keys::Kind;
+use base::flags::{self, Kind};
 
 const DAY: u64 = 24 * 60 * 60;
 /// Units that Go's durations lack, in seconds, largest first.
@@ -62,8 +59,8 @@ fn scaled(number: &str, unit: u64) -> Option<u64> {
 pub(crate) fn for_etcd(name: &str, value: &str) -> Option<String> {
     let flag = flags::setting(name).filter(|flag| flag.validate(value).is_err())?;
     match flag.kind {
-        FlagKind::Integer { .. } if name.ends_with("-bytes") => Some(size(value)?.to_string()),
-        FlagKind::Duration | FlagKind::Retention => {
+        Kind::Integer { .. } if name.ends_with("-bytes") => Some(size(value)?.to_string()),
+        Kind::Duration | Kind::Retention => {
             let nanos = duration(value)?.as_nanos();
             let units = [("h", 3_600_000_000_000), ("s", 1_000_000_000), ("ns", 1)];
             let (unit, length) =
@@ -71,18 +68,6 @@ pub(crate) fn for_etcd(name: &str, value: &str) -> Option<String> {
             Some(format!("{}{unit}", nanos / length))
         }
         _ => None,
-    }
-}
-
-/// Whether a valid value uses these units, which builds before entry version 13 reject.
-pub(crate) fn are_used(kind: Kind, value: &DeValue<'_>) -> bool {
-    match (kind, value) {
-        (Kind::Duration, DeValue::String(text)) => flags::parse_duration(text).is_err(),
-        (Kind::Size { .. }, DeValue::String(_)) => true,
-        (Kind::Flags, DeValue::Table(entries)) => entries.iter().any(|(name, value)| {
-            value.get_ref().as_str().is_some_and(|text| for_etcd(name.get_ref(), text).is_some())
-        }),
-        _ => false,
     }
 }
 
@@ -114,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_spec_with_units_needs_the_new_entry_version() {
+    fn a_value_with_a_unit_means_the_same_as_without() {
         let spec = |more: &str| parse("/c.toml".as_ref(), &format!("{SPEC}{more}")).unwrap().spec;
         for (old, new) in [
             ("[apply]\ndeadline = \"720h\"", "[apply]\ndeadline = \"30d\""),
@@ -128,9 +113,7 @@ mod tests {
                 "[defaults.flags]\nauto-compaction-retention = \"1d\"",
             ),
         ] {
-            let (old, new) = (spec(old), spec(new));
-            assert_eq!((old.entry_version, new.entry_version), (1, 13));
-            assert_eq!(old, crate::ClusterSpec { entry_version: 1, ..new });
+            assert_eq!(spec(old), spec(new));
         }
     }
 

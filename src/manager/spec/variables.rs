@@ -116,12 +116,6 @@ pub(crate) fn is_managers(name: &str) -> bool {
     name == MANAGER_TRUSTS || MANAGER_SHOWS.contains(&name)
 }
 
-/// Whether the section sets a variable that builds before entry version 14 reject.
-pub(crate) fn has_new(section: &Section) -> bool {
-    let variables = section.pairs("environment");
-    variables.is_some_and(|it| it.value.iter().any(|(name, _)| name.value == UNSUPPORTED_ARCH))
-}
-
 /// Checks the `environment` table of a section.
 pub(crate) fn check(section: &Section, report: &mut Report<'_>) {
     let Some(variables) = section.pairs("environment") else { return };

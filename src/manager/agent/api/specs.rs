@@ -62,9 +62,8 @@ pub(super) async fn plan(
         earlier = backups::earlier_backups(cluster, &loaded.spec).await;
     }
     backup_notes += &earlier;
-    let version = moved_nodes::check(cluster, &loaded).await;
-    let version = version.map_err(precondition)?;
-    let known = cluster.control.all_understand_soon(version).await;
+    moved_nodes::check(cluster, &loaded).await.map_err(precondition)?;
+    let known = cluster.control.all_understand_soon(loaded.spec.entry_version).await;
     known.map_err(precondition)?;
     let (mut plan, observation, missing) = Box::pin(steps(cluster, &loaded, asks_programs)).await;
     if is_reader {

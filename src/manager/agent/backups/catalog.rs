@@ -30,7 +30,7 @@ use crate::{
 /// The longest wait for another host's listing. Its own wait for a directory is shorter.
 const LIST_MAX: Duration = Duration::from_secs(7);
 
-/// The header that asks `ListBackups` for a summary. Older agents ignore it and list every file.
+/// The header that asks `ListBackups` for a summary.
 const SUMMARY: &str = "etcd-manager-summary";
 /// The header of a listing that has problems. A command of 1.3 relies on it.
 const UNREADABLE: &str = "etcd-manager-unreadable";

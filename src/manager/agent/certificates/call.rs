@@ -15,7 +15,7 @@ use wire::agentpb::{CertificatesRequest, CertificatesResponse};
 use crate::{
     background::Periodic,
     certificate_dirs,
-    certificates::{registry, renewal, revocation},
+    certificates::{registry, renewal},
     cluster::AgentContext,
     group_membership::{authorize::Caller, catch_up::catch_up},
     hosts,
@@ -87,7 +87,6 @@ async fn revoke(
     call: &CertificatesRequest,
 ) -> Result<(), Status> {
     call.revoke.iter().try_for_each(|serial| registry::check_serial(serial))?;
-    // An older command line names no holder.
     let holder = Some(call.holder.clone()).filter(|holder| !holder.is_empty());
     holder.as_deref().map(registry::check_holder).transpose()?;
     // A stale state costs only a repeated event.
@@ -95,9 +94,11 @@ async fn revoke(
     let state = cluster.control.state();
     let mut serials: Vec<String> = call.revoke.iter().map(|it| it.to_lowercase()).collect();
     serials.retain(|serial| !state.trust.revoked.contains(serial));
-    let combined =
-        holder.map(|holder| TrustEntry::HolderRevoked { holder, serials: serials.clone() });
-    for entry in revocation::entries(&state, serials, combined) {
+    let entries = match holder {
+        Some(holder) if !serials.is_empty() => vec![TrustEntry::HolderRevoked { holder, serials }],
+        _ => serials.into_iter().map(|serial| TrustEntry::Revoked { serial }).collect(),
+    };
+    for entry in entries.into_iter().map(control::Entry::Trust) {
         cluster.control.commit_for(requester, None, entry).await.map_err(precondition)?;
     }
     Ok(())

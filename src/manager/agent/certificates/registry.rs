@@ -58,10 +58,7 @@ pub(super) async fn exchange(
         // The entry drops the records that are old at this time.
         let now_ms = lapsed.iter().map(|it| it.expires_ms).fold(now_ms, u64::min);
         let entry = Entry::Trust(TrustEntry::Registered { certificates, now_ms });
-        if !request.keeps_log_version || entry.version() <= state.entry_version {
-            state =
-                cluster.control.commit_for(requester, None, entry).await.map_err(precondition)?;
-        }
+        state = cluster.control.commit_for(requester, None, entry).await.map_err(precondition)?;
     }
     let mut revoked = state.trust.revoked.clone();
     for dir in certificate_dirs::all(cluster, Some(&spec)) {

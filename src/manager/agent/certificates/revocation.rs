@@ -85,28 +85,13 @@ async fn import(cluster: &AgentContext) -> Result<(), ControlError> {
     }
     let state = cluster.control.state();
     let (host, serials) = (host.to_owned(), missing(&state));
-    let combined = TrustEntry::RevocationsImported { host, serials: serials.clone() };
-    for entry in entries(&state, serials, Some(combined)) {
-        cluster.control.commit(entry).await?;
+    if !serials.is_empty() {
+        cluster
+            .control
+            .commit(Entry::Trust(TrustEntry::RevocationsImported { host, serials }))
+            .await?;
     }
     Ok(())
-}
-
-/// The entries that revoke `serials`: `combined` if every agent understands it, or else one for each.
-/// A revocation must not wait for an upgrade.
-pub(super) fn entries(
-    state: &ControlState,
-    serials: Vec<String>,
-    combined: Option<TrustEntry>,
-) -> Vec<Entry> {
-    match combined.map(Entry::Trust) {
-        Some(entry) if !serials.is_empty() && state.group.understands(entry.version()) => {
-            vec![entry]
-        }
-        _ => {
-            serials.into_iter().map(|serial| Entry::Trust(TrustEntry::Revoked { serial })).collect()
-        }
-    }
 }
 
 /// The serial numbers in this host's revocation list, which outlives the agent's state.

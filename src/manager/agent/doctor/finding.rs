@@ -125,7 +125,7 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     } else if report.quorum.tolerance < 0 {
         summary += ", so the cluster has no quorum";
     }
-    let is_well = healthy == voters && !report.agents_lack_quorum();
+    let is_well = healthy == voters && !report.control_quorum_lost;
     let mut findings = vec![if is_well {
         Finding::passed(Check::Cluster, summary)
     } else {

@@ -40,7 +40,7 @@ pub enum Connection {
 pub struct Probe {
     pub endpoint: Endpoint,
     pub connection: Connection,
-    /// Measured for peer ports only. Older agents omit this.
+    /// Measured for peer ports only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub round_trip_ms: Option<u64>,
 }

@@ -50,8 +50,6 @@ pub(crate) enum StepError {
     BadMemberId { member: String, reason: String },
     #[error("invalid etcd release {0:?}")]
     BadRelease(String),
-    #[error("an agent is too old to convert data; upgrade all agents")]
-    ConversionUnsupported,
     #[error("member {0} has never started")]
     MemberNeverStarted(MemberId),
     #[error(transparent)]

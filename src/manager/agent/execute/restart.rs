@@ -6,10 +6,7 @@ mod convert;
 use std::time::Duration;
 
 use base::ErrorChain;
-use control::{
-    ControlError, Entry, GoalOutcome, RestartOutcome, Task, UNCONFIRMED_RESTART_VERSION,
-    UnconfirmedRestart,
-};
+use control::{ControlError, Entry, GoalOutcome, RestartOutcome, Task, UnconfirmedRestart};
 use host::StopOutcome;
 use plan::{DataDir, Fact, Health, NodeObservation, Process};
 use spec::{DataPaths, Launch, Relocation};
@@ -64,7 +61,6 @@ impl Step<'_> {
         if let Some(before) = before.clone()
             && changes
             && self.can_return(node, &before)
-            && state.group.understands(UNCONFIRMED_RESTART_VERSION)
         {
             let revision = state.spec_revision();
             let unconfirmed =
@@ -273,9 +269,7 @@ impl Step<'_> {
         if self.is_unconfirmed(node) {
             return self.conclude_restart(node, RestartOutcome::TakenBack { reason }).await;
         }
-        let outcome = GoalOutcome::Failed;
-        let can_tell = self.cluster.control.state().group.understands(UNCONFIRMED_RESTART_VERSION);
-        let rolled_back = can_tell.then(|| node.to_owned());
+        let (outcome, rolled_back) = (GoalOutcome::Failed, Some(node.to_owned()));
         self.commit(Entry::Settled { outcome, reason, rolled_back }).await.map(drop)
     }
 

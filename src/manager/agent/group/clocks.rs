@@ -20,7 +20,7 @@ pub(crate) struct Reading {
     pub(crate) requested_ms: u64,
     /// The round-trip time. It is monotonic, so a clock step during the call does not affect it.
     pub(crate) took: Duration,
-    /// When the request arrived, by the remote clock; 0 from older agents.
+    /// When the request arrived, by the remote clock.
     pub(crate) received_ms: u64,
     /// When the response was sent, by the remote clock.
     pub(crate) answered_ms: u64,
@@ -28,12 +28,9 @@ pub(crate) struct Reading {
 
 impl Reading {
     /// How far the remote clock is ahead of the local one; negative if it is behind. This is the
-    /// smallest skew that fits the timestamps for any network delay. `None` if they are missing or
+    /// smallest skew that fits the timestamps for any network delay. `None` if they are
     /// inconsistent.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
-        if self.received_ms == 0 {
-            return None;
-        }
         let signed = |ms: u64| i64::try_from(ms).ok();
         let [requested, received, answered] =
             [self.requested_ms, self.received_ms, self.answered_ms].map(signed);
@@ -130,7 +127,6 @@ mod tests {
         assert_eq!(reading(100_000, 6000, 105_000, 105_010), Some(0), "a slow request is not skew");
         assert_eq!(reading(100_000, 20, 105_010, 105_015), Some(4995));
         assert_eq!(reading(100_000, 20, 95_010, 95_015), Some(-4990));
-        assert_eq!(reading(100_000, 20, 0, 0), None, "an earlier build");
         assert_eq!(reading(100_000, 20, 105_000, 205_000), None, "it was set meanwhile");
         assert_eq!(reading(u64::MAX, 20, 1, 1), None);
     }

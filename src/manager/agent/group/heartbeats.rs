@@ -1,7 +1,7 @@
 //! Carries the control group's heartbeats and their responses on one long call in each direction.
 //! A message then costs one frame instead of a `Post` call.
 //!
-//! An agent offers the stream in its response to `Post`; older agents do not. Any failure ends the
+//! An agent offers the stream in its response to `Post`. Any failure ends the
 //! stream, and the sender returns to `Post`, which reports the cause.
 
 use tokio::sync::mpsc;

@@ -63,6 +63,12 @@ pub(crate) enum PeerError {
     #[error("no answer within {0:?}")]
     Timeout(Duration),
 
+    #[error(
+        "it runs etcd-manager {0}, which is too old to work with this version. Upgrade etcd-manager \
+         on that host, and restart its agent"
+    )]
+    TooOld(String),
+
     // The other agent refused.
     #[error("{reason}")]
     Membership { refusal: GroupRefusal, reason: String },
@@ -205,6 +211,12 @@ impl Peers {
 
     pub(crate) async fn handshake(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
         self.greet(target, Request::new(GreetRequest {})).await
+    }
+
+    /// Refuses an agent older than 1.3. It would exit on reading an entry of this build, and leave its
+    /// nodes unsupervised.
+    pub(crate) async fn check_build(&self, target: Target<'_>) -> Result<(), PeerError> {
+        self.handshake(target).await.and_then(supported).map(drop)
     }
 
     /// The handshake before an agent is added to the group. A new agent refuses it if its host is
@@ -396,6 +408,14 @@ async fn try_connect(address: &str) -> Result<(), PeerError> {
         Ok(Err(error)) => Err(PeerError::Connect(error)),
         Err(_elapsed) => Err(PeerError::ConnectTimeout(CONNECT_MAX)),
     }
+}
+
+/// Passes on the handshake of an agent that can share a group with this build.
+pub(crate) fn supported(handshake: GreetResponse) -> Result<GreetResponse, PeerError> {
+    if handshake.entry_version < control::ENTRY_VERSION_LEAST {
+        return Err(PeerError::TooOld(handshake.version));
+    }
+    Ok(handshake)
 }
 
 fn refusal(refused: String) -> Result<(), PeerError> {

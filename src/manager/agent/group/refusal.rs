@@ -1,7 +1,6 @@
 //! Codes for the refusals that one agent sends and another acts on.
 //!
-//! A code travels in the metadata of a gRPC status. Releases up to e3bad29 neither send nor read it:
-//! they search the message for a fixed phrase. Every refusal therefore carries both.
+//! A code travels in the metadata of a gRPC status.
 
 use tonic::{Status, metadata::MetadataValue};
 
@@ -22,19 +21,14 @@ pub(crate) enum GroupRefusal {
 impl GroupRefusal {
     const ALL: [Self; 3] = [Self::NoGroup, Self::OtherGroup, Self::NotAMember];
 
-    /// Reads the code of a status. Without a code, looks for the phrase that older agents send.
     pub(crate) fn of(status: &Status) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        match status.metadata().get(CODE_KEY) {
-            Some(code) => all.find(|refusal| code == refusal.code()),
-            None => all.find(|refusal| status.message().contains(refusal.legacy_phrase())),
-        }
+        let code = status.metadata().get(CODE_KEY)?;
+        Self::ALL.into_iter().find(|refusal| code == refusal.code())
     }
 
-    /// Builds the status. `message` receives the phrase for older agents and must include it.
+    /// Builds the status. `message` completes the phrase that describes the refusal.
     pub(crate) fn status(self, code: tonic::Code, message: impl FnOnce(&str) -> String) -> Status {
-        let mut status = Status::new(code, message(self.legacy_phrase()));
-        debug_assert!(status.message().contains(self.legacy_phrase()), "{status}");
+        let mut status = Status::new(code, message(self.phrase()));
         status.metadata_mut().insert(CODE_KEY, MetadataValue::from_static(self.code()));
         status
     }
@@ -47,8 +41,7 @@ impl GroupRefusal {
         }
     }
 
-    /// The phrase that releases up to e3bad29 send and match. It must not be reworded.
-    const fn legacy_phrase(self) -> &'static str {
+    const fn phrase(self) -> &'static str {
         match self {
             Self::NoGroup => "this agent is in no group yet",
             Self::OtherGroup => "this agent is in group",
@@ -64,23 +57,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_of_release_e3bad29_are_recognized_by_their_text() {
-        for (message, expected) in [
-            ("this agent is in no group yet, so post is not for it", Some(GroupRefusal::NoGroup)),
-            ("this agent is in group 1f, not in 0", Some(GroupRefusal::OtherGroup)),
-            ("agent 7 of h1 is not in this group of agents", Some(GroupRefusal::NotAMember)),
-            ("it knows of no spec", None),
-        ] {
-            assert_eq!(GroupRefusal::of(&Status::failed_precondition(message)), expected);
-        }
-    }
-
-    #[test]
-    fn a_refusal_carries_its_code_and_the_text_for_older_agents() {
+    fn a_refusal_is_recognised_by_its_code() {
         for refusal in GroupRefusal::ALL {
             let sent = refusal.status(Code::PermissionDenied, str::to_owned);
             let text_only = Status::new(sent.code(), sent.message());
-            assert_eq!(GroupRefusal::of(&text_only), Some(refusal));
+            assert_eq!(GroupRefusal::of(&text_only), None);
             let code_only = Status::with_metadata(sent.code(), "reworded", sent.metadata().clone());
             let response = code_only.into_http::<tonic::body::Body>();
             let received = Status::from_header_map(response.headers()).unwrap();

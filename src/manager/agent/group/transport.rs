@@ -196,6 +196,9 @@ impl PeerSender {
         let contact = self.contacts.lock().get(&self.to).cloned();
         let contact = contact.ok_or(PeerError::NoAddress)?;
         let (_, group) = self.control.membership().ok_or(PeerError::NoGroup)?;
+        if self.control.state().group.may_be_too_old(self.to) {
+            self.peers.check_build(Target::of(&contact)).await?;
+        }
         let messages = batch.iter().map(|message| message.encode_to_vec().into()).collect();
         let request = PostRequest { group, messages };
         // Only a response shows that a rejection is over.

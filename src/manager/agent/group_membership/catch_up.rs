@@ -15,8 +15,6 @@ const LET_GO: &str = "this agent was removed from the control group because the 
 /// The notice in every response while the control group has no quorum.
 pub(crate) const NO_QUORUM: &str = "this agent sees no quorum: nodes keep running and are restarted if they crash, but nothing \
      can be changed until a majority of the agents is reachable";
-/// The start of the note by which `status --wait` recognises a lagging agent. Do not reword it.
-pub const STATE_IS_BEHIND: &str = "this agent's state may be out of date";
 
 /// Whether this agent was removed, according to its log or to the other agents.
 fn was_let_go(cluster: &AgentContext) -> bool {
@@ -79,6 +77,6 @@ pub(crate) enum StaleState {
     NoQuorum,
     #[error("{LET_GO}")]
     Removed,
-    #[error("{STATE_IS_BEHIND}: {0}")]
+    #[error("this agent's state may be out of date: {0}")]
     Behind(String),
 }

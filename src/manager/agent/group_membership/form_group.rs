@@ -189,7 +189,7 @@ async fn handshake_all(
         }
         let address = format!("{host}:{}", spec.agent.port);
         let handshake = group.peers.invite(Target { host, address: &address }, &spec.name).await;
-        (host, address, handshake)
+        (host, address, handshake.and_then(crate::group::peers::supported))
     });
     let mut handshakes = Vec::new();
     let mut missing = Vec::new();

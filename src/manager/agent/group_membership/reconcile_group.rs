@@ -9,7 +9,8 @@ use std::{
 };
 
 use control::{
-    AgentRecord, Contact, ControlState, ENTRY_VERSION, Entry, NodeRecord, recovery::Recovery,
+    AgentRecord, Contact, ControlState, ENTRY_VERSION, ENTRY_VERSION_LEAST, Entry, NodeRecord,
+    recovery::Recovery,
 };
 use futures::future::join_all;
 use plan::{Fact, Member};
@@ -372,7 +373,7 @@ fn admit(cluster: &AgentContext, handshake: &GreetResponse, address: String, num
         );
         return;
     }
-    if handshake.entry_version < cluster.control.state().entry_version {
+    if handshake.entry_version < cluster.control.state().entry_version.max(ENTRY_VERSION_LEAST) {
         let (host, build) = (&handshake.host, &handshake.version);
         tracing::warn!(
             "cannot add the agent on {host}: version {build} is too old for this control group; \

@@ -7,7 +7,6 @@ use base::ErrorChain;
 use control::{
     AbandonedGroup, ControlError, Leadership,
     majority::{GroupAction, Voter, evaluate},
-    recovery::RECOVERY_VERSION,
 };
 use futures::future::join_all;
 use serde::Serialize;
@@ -178,7 +177,7 @@ async fn ask(
         };
     }
     match reported.membership() {
-        _ if reported.entry_version < RECOVERY_VERSION => {
+        _ if reported.entry_version < control::ENTRY_VERSION_LEAST => {
             Voter::Outdated { build: reported.version }
         }
         AgentMembership::Seated if reported.group != number => {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use base::ErrorChain;
-use control::{Contact, Entry, recovery::RECOVERY_VERSION};
+use control::{Contact, Entry};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 use wire::agentpb::GreetResponse;
@@ -109,7 +109,6 @@ async fn evaluate(cluster: &Arc<AgentContext>, group: &AgentGroup) -> Option<Suc
 async fn report_epoch(cluster: &AgentContext, own: &Superseded) {
     let (epoch, state) = (own.epoch_elsewhere(), cluster.control.state());
     if epoch >= state.next_epoch().get()
-        && state.group.understands(RECOVERY_VERSION)
         && let Err(error) = cluster.control.commit(Entry::EpochUsed { epoch }).await
     {
         tracing::debug!("cannot record epoch {epoch} as used: {}", ErrorChain(&error));

@@ -4,10 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use control::{
-    ControlError, ControlState, Entry, Finding, GoalOutcome, Settled,
-    recovery::{RECOVERY_VERSION, REPAIR_VERSION},
-};
+use control::{ControlError, ControlState, Entry, Finding, GoalOutcome, Settled};
 use plan::{Action, DataDir, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, RecoveryMode};
 use tokio::time::{Duration, Instant};
@@ -52,8 +49,7 @@ impl Reconciler {
         let blocked = self.cluster.admit(Operation::AutoReplacement).err().map(|it| it.condition);
         // An interrupted apply does not resume by itself, so a loss must still be reported.
         let is_interrupted = blocked == Some(Condition::SuspendedApply) && state.deferred.is_none();
-        let is_admitted = (blocked.is_none() || is_interrupted && is_auto)
-            && state.group.understands(RECOVERY_VERSION);
+        let is_admitted = blocked.is_none() || is_interrupted && is_auto;
         if !is_due || !is_admitted || unfinished.is_empty() && !is_auto {
             return Ok(());
         }
@@ -187,8 +183,7 @@ fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
 
 /// Whether members can be added without carrying out a pending change of the spec.
 fn can_repair(state: &ControlState, spec: &ClusterSpec) -> bool {
-    !state.has_pending_spec()
-        || state.group.understands(REPAIR_VERSION) && pending::changes_only_settings(state, spec)
+    !state.has_pending_spec() || pending::changes_only_settings(state, spec)
 }
 
 /// R8: outvoted members whose own hosts have confirmed the fault, while a quorum serves.

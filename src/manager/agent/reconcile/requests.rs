@@ -17,7 +17,7 @@ use crate::{
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
     reconcile::{Reconciler, StepOutcome, active::Active, run_step::only_fatal},
-    requests::{GoalRequest, moved_nodes, requester},
+    requests::{GoalRequest, requester},
 };
 
 /// How long a new spec waits for the hosts to examine their API v2 data, and the poll interval.
@@ -142,7 +142,7 @@ impl Reconciler {
                     text: loaded.text,
                     digest: loaded.digest,
                     source,
-                    needs: moved_nodes::needed_version(&state, &loaded.spec),
+                    needs: loaded.spec.entry_version,
                 };
                 requester::commit(&self.cluster, requester, entry).await?;
             }

@@ -1,9 +1,8 @@
 //! The part of a recovery's evidence that concerns backups and deltas: how far they reach, and what they are expected to add.
 
 use control::{
-    ControlState,
     recovery::{Phase, Recovery, evidence},
-    salvage::{SALVAGE_VERSION, SourceCoverage},
+    salvage::SourceCoverage,
 };
 use lineage::{Class, Objection, Point, VoterReport};
 use serde::Serialize;
@@ -54,8 +53,8 @@ pub(crate) struct Outlook {
     pub(crate) objections: Vec<Objection>,
     /// The last attempt, if it stopped at an objection that only reading the files can confirm or clear.
     pub(crate) stopped_attempt: Option<u64>,
-    /// Why the sources are not used at all.
-    pub(crate) sources_unused: Option<String>,
+    /// A documented field of the JSON, which is always null.
+    pub(crate) sources_unused: (),
     /// Data that the recovered cluster will lack, whatever its source.
     pub(crate) warnings: Vec<String>,
 }
@@ -70,10 +69,8 @@ impl Outlook {
     ) -> Self {
         let sources = Sources::gather(cluster, preview.request.replaces).await;
         let state = cluster.control.state();
-        let has_backups = cluster.spec().ok().flatten().is_some_and(|spec| spec.backup.is_some());
-        let sources_unused = unused(&state).filter(|_| has_backups);
         let seed_revision = seed.and_then(|seed| marked_revision(preview, seed));
-        let seed = seed.filter(|_| sources_unused.is_none() && !sources.reaches.is_empty());
+        let seed = seed.filter(|_| !sources.reaches.is_empty());
         let estimate =
             seed.and_then(|seed| Some(sources.estimate(marked_revision(preview, seed)?)));
         let mut expected_revision = estimate.as_ref().map(|it| it.revision);
@@ -120,7 +117,7 @@ impl Outlook {
             unread_sources: sources.unread,
             expected_revision,
             objections,
-            sources_unused,
+            sources_unused: (),
             warnings: Vec::new(),
         }
     }
@@ -158,20 +155,8 @@ impl Outlook {
         let stopped = self.stopped_attempt.map(|id| {
             format!("Recovery {id} stopped at a problem in the backups, which only a new attempt can check again. See `etcd-manager report {id}`.")
         });
-        expected.into_iter().chain(self.sources_unused.clone()).chain(objections).chain(stopped)
+        expected.into_iter().chain(objections).chain(stopped)
     }
-}
-
-/// Why this group of agents recovers from the log alone, if it does.
-pub(crate) fn unused(state: &ControlState) -> Option<String> {
-    let earlier = state.group.lacking(SALVAGE_VERSION);
-    (!earlier.is_empty()).then(|| {
-        format!(
-            "backups and deltas are not used until all agents are upgraded; an older version \
-             runs on {}",
-            earlier.join(", ")
-        )
-    })
 }
 
 /// The highest high-water mark of a voter whose log is lost.

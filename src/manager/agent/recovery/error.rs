@@ -51,8 +51,6 @@ pub(crate) enum RecoveryError {
     // The same request can succeed later.
     #[error(transparent)]
     NotAdmitted(#[from] Blocked),
-    #[error("an agent is too old for this operation; upgrade all agents first")]
-    OldAgents,
     #[error(
         "the cluster does not match its spec yet. Check `etcd-manager status`, and run \
          `etcd-manager apply` to finish the change, or apply the previous spec"

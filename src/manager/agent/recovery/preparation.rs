@@ -41,7 +41,7 @@ impl Forecast {
         let (_, seed) = request.begins_with_snapshot(&recovery.evidence())?;
         let epoch = preview.next_epoch.max(state.next_epoch());
         recovery.attempt = Attempt { epoch, ..preview.attempt };
-        let token = host::recovery_token(&spec.token, &state, &recovery);
+        let token = host::recovery_token(&spec.token, &recovery);
         let lineage = Identity { cluster: request.cluster, epoch, token, cluster_id: None };
         let voters = request.voters.iter();
         let voters =
@@ -98,7 +98,7 @@ impl<'a> Preparation<'a> {
         let image = self.wait(&seed, progress, |it| it.image).await?;
         let ceiling = revision_ceiling(self.forecast.recovery.highest_revision());
         let blueprint = self.blueprint(&image, Some(ceiling));
-        // Only a ceiling that has an effect is committed, because older builds cannot read it.
+        // Only a ceiling that has an effect is committed.
         let revision_ceiling = (blueprint != self.blueprint(&image, None)).then_some(ceiling);
         self.request.target = Some((image, blueprint));
         progress
@@ -223,7 +223,7 @@ impl<'a> Preparation<'a> {
     }
 }
 
-/// Describes the long steps that the hosts of a recovery are running. Older agents report none.
+/// Describes the long steps that the hosts of a recovery are running.
 pub(super) async fn recovery_activity(cluster: &AgentContext, recovery: &Recovery) -> String {
     let voters = recovery.request.voters.iter().filter(|(id, _)| recovery.accepted.contains(id));
     let hosts = voters.map(|(_, voter)| voter.host.clone()).collect();

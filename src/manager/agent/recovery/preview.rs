@@ -8,7 +8,7 @@ use base::{
     Epoch, MemberId,
     versions::{NodeVersion, Release},
 };
-use control::recovery::{Addresses, REPAIR_VERSION, RecoveryRequest, SnapshotFile};
+use control::recovery::{Addresses, RecoveryRequest, SnapshotFile};
 use futures::future::join_all;
 use host::{RECOVERY_RESERVE, VoterPreview};
 use lineage::{Attempt, RecordTrust, VoterReport};
@@ -165,7 +165,7 @@ pub(crate) async fn ask_all_hosts(
     if cluster.group.as_ref().is_some_and(|group| group.readdressing.awaits_recovery()) {
         request.addresses = Addresses::Changed;
     }
-    if !spec.recovery.boot_check && cluster.control.state().group.understands(REPAIR_VERSION) {
+    if !spec.recovery.boot_check {
         request.trust = records::default_trust(&request, attempt, &reports);
     }
     Ok(Preview {

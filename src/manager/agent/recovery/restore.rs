@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use control::recovery::{RECOVERY_VERSION, REPAIR_VERSION, RESTORE_VERSION};
 use plan::Observation;
 use spec::{ApplyOptions, Goal};
 use tokio::time::timeout;
@@ -20,11 +19,6 @@ use crate::{
 
 /// How long to wait for a change in progress.
 const SETTLED_MAX: Duration = Duration::from_secs(30);
-
-/// The control entry version that every agent must support.
-pub(crate) const fn entry_version(restores: bool) -> u32 {
-    if restores { RESTORE_VERSION } else { RECOVERY_VERSION }
-}
 
 /// The reason why the preview rules out a restore, if it does.
 pub(crate) fn refusal(view: &View) -> Option<String> {
@@ -73,9 +67,7 @@ pub(crate) async fn await_settled(
     cluster.admit(Operation::Restore)?;
     let state = cluster.control.state();
     let spec = cluster.spec().map_err(RecoveryError::Spec)?.ok_or(RecoveryError::NoSpec)?;
-    // An older agent would start its node with the pending settings.
-    let keeps_settings = !state.has_pending_spec() || state.group.understands(REPAIR_VERSION);
-    if keeps_settings && pending::changes_only_settings(&state, &spec) {
+    if pending::changes_only_settings(&state, &spec) {
         return Ok(());
     }
     // A recovery may have completed the change.

@@ -3,7 +3,6 @@
 use std::{io, path::Path};
 
 use backup::{Content, History, Manifest, read_snapshot, read_v2_keys, set_v2_keys};
-use control::recovery::STOCK_VERSION;
 use disk::Disk;
 use plan::Observation;
 use spec::ClusterSpec;
@@ -28,19 +27,6 @@ pub(super) async fn are_in(cluster: &AgentContext, view: &View, file: &Path) -> 
     let (disk, file) = (cluster.host.settings.disk.clone(), file.to_owned());
     let found = host::blocking(move || read_v2_keys(&*disk, &file)).await;
     matches!(found, Ok(Ok(Some(_))))
-}
-
-/// Why a snapshot with v2 keys cannot be restored into this cluster, if it cannot.
-pub(super) async fn refusal(
-    cluster: &AgentContext,
-    spec: &ClusterSpec,
-    observation: &Observation,
-) -> Option<String> {
-    // The `etcd-node` of an earlier agent would build its member without the keys.
-    if let Err(error) = cluster.control.all_understand(STOCK_VERSION).await {
-        return Some(format!("cannot restore API v2 keys: {error}"));
-    }
-    observation.refusal_of_v2_keys(spec)
 }
 
 /// Gives the image at `draft` the v2 keys of the epoch's newest backup, if that was taken after entry `log_end`. Writes of API v2

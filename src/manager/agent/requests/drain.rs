@@ -4,9 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use control::EventKind;
-use control::{
-    ControlError, ControlState, DRAIN_VERSION, Drain, DrainEntry, DrainPhase, Entry, Leadership,
-};
+use control::{ControlError, ControlState, Drain, DrainEntry, DrainPhase, Entry, Leadership};
 use spec::{ClusterSpec, Lineage, RecoveryMode, closed_until, tls::bare};
 use tokio::time::{Duration, Instant, sleep};
 use tonic::Status;
@@ -176,7 +174,6 @@ impl Attempts {
             drain.nodes.extend(own.map(|node| node.name.clone()));
             return self.undrain(&state, &spec, &drain).await;
         }
-        self.cluster.control.all_understand(DRAIN_VERSION).await?;
         self.drain(&state, &spec, drain).await
     }
 

@@ -1,10 +1,10 @@
 //! Validates a spec that relocates nodes: to another machine as new members, to a new name of the
 //! same machine, or to other directories.
 
-use control::{ControlState, NodeRecord};
+use control::NodeRecord;
 use host::{ObservationTarget, is_renewed};
 use plan::{DataDir, Fact};
-use spec::{ClusterSpec, DataPaths, Loaded, NodeSpec};
+use spec::{Loaded, NodeSpec};
 
 use crate::{
     cluster::AgentContext,
@@ -16,16 +16,9 @@ use crate::{
     hosts::{Draft, observe_here},
 };
 
-/// The first control entry version that supports renaming a host.
-const NAMES_SINCE: u32 = 7;
-/// The first control entry version that supports moving data.
-const MOVES_SINCE: u32 = 5;
-
 /// A spec changes a node's host in a way that does not fit the machine there.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MoveError {
-    #[error("cannot set EM_STORE_FORMAT: {0}")]
-    StoreFormat(String),
     #[error(
         "{host} is another name for the machine that already runs {node}. To rename the host and \
          keep the member and its data, run `etcd-manager member move {node} --host {host} \
@@ -58,30 +51,10 @@ pub(crate) enum IdentifyError {
     Clone(CloneError),
 }
 
-/// The control entry version that a spec needs, for its keys and for any data move.
-pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
-    let is_moved = |node: &NodeSpec| {
-        let paths = state.node(&node.name).and_then(NodeRecord::paths);
-        paths.is_some_and(|paths| paths != DataPaths::of(node)) && !is_renewed(state, node)
-    };
-    let keys = spec.entry_version;
-    if spec.nodes.iter().any(is_moved) { keys.max(MOVES_SINCE) } else { keys }
-}
-
-/// Agents that announce this entry version always allow `EM_STORE_FORMAT`.
-const STORE_FORMAT_SINCE: u32 = 17;
-
 /// Checks that each node with a new host either becomes a new member or stays on the same machine.
-/// A member cannot exist on two machines. Returns the control entry version that the spec needs.
-pub(crate) async fn check(cluster: &AgentContext, loaded: &Loaded) -> Result<u32, MoveError> {
-    // An older agent's `[allow]` rejects the variable. That agent can still read the entry, so its
-    // version is not raised, which would prevent a return to that build.
-    if loaded.spec.nodes.iter().any(|node| node.environment.contains_key("EM_STORE_FORMAT")) {
-        let known = cluster.control.all_understand(STORE_FORMAT_SINCE).await;
-        known.map_err(|error| MoveError::StoreFormat(error.to_string()))?;
-    }
+/// A member cannot exist on two machines.
+pub(crate) async fn check(cluster: &AgentContext, loaded: &Loaded) -> Result<(), MoveError> {
     let state = cluster.control.state();
-    let mut version = needed_version(&state, &loaded.spec);
     for node in &loaded.spec.nodes {
         let before = state.node(&node.name).and_then(|record| record.host.as_deref());
         let Some(before) = before.filter(|before| *before != node.host) else { continue };
@@ -89,17 +62,16 @@ pub(crate) async fn check(cluster: &AgentContext, loaded: &Loaded) -> Result<u32
         let is_new_member = is_renewed(&state, node);
         let (node, before, host) = (node.name.clone(), before.to_owned(), node.host.clone());
         match (is_new_member, is_same) {
-            (false, Ok(true)) => version = version.max(NAMES_SINCE),
             (true, Ok(true)) => return Err(MoveError::SameMachine { node, host }),
             // The planner checks whether a new member can be created there.
-            (true, Ok(false) | Err(_)) => {}
+            (true, Ok(false) | Err(_)) | (false, Ok(true)) => {}
             (false, Ok(false)) => return Err(MoveError::OtherMachine { node, before, host }),
             (false, Err(cause)) => {
                 return Err(MoveError::Unidentified { node, before, host, cause: Box::new(cause) });
             }
         }
     }
-    Ok(version)
+    Ok(())
 }
 
 /// Whether the node's new host is the machine `before`. Compares the agents' member IDs or, if the

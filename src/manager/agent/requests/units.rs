@@ -54,7 +54,6 @@ pub(super) async fn eject(cluster: &AgentContext, text: &str) -> Result<(), Ejec
         };
         let Some(node) = spec.nodes.iter().find(|node| !is_ready(&node.host)) else {
             let entry = Entry::Ejected { cluster: spec.name.clone() };
-            cluster.control.all_understand(entry.version()).await?;
             commit_soon(cluster, entry).await?;
             return Ok(());
         };

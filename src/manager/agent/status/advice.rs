@@ -43,7 +43,7 @@ const RULES: &[(When, Rule)] = &[
     (When::Always, |it, _| it.removed.then(|| after_removal(it))),
     (When::Always, |it, _| remedy_of(it, &ProblemCode::ClusterReplaced)),
     (When::Always, |it, _| expired_certificate(it)),
-    (When::Always, |it, _| it.agents_lack_quorum().then(|| without_control_group(it))),
+    (When::Always, |it, _| it.control_quorum_lost.then(|| without_control_group(it))),
     (When::Always, undrain_for_quorum),
     (When::Current, |_, it| it.manual_restore.clone()),
     (When::Idle, last_copy),
@@ -123,7 +123,7 @@ fn fallback(report: &StatusReport) -> Option<Remedy> {
         .then(|| Remedy::run("check the hosts for the cause", AdvisedCommand::Doctor))
 }
 
-/// Completes the result of the rules. It needs only the document, so it serves older agents too.
+/// Completes the result of the rules.
 pub(super) fn conclude(report: &StatusReport, repair: Option<Remedy>) -> Option<Remedy> {
     finish_upgrade(report, repair.as_ref()).or(repair).or_else(|| fallback(report))
 }
@@ -148,10 +148,10 @@ fn finish_upgrade(report: &StatusReport, repair: Option<&Remedy>) -> Option<Reme
 }
 
 impl StatusReport {
-    /// The next step, whatever the agent's build.
+    /// The step with which `status` ends.
     #[must_use]
     pub fn next_step(&self) -> Option<Remedy> {
-        self.next.clone().or_else(|| conclude(self, self.advice.as_ref().map(legacy::remedy)))
+        self.next.clone().or_else(|| conclude(self, None))
     }
 }
 
@@ -503,10 +503,12 @@ mod tests {
         let mut report = StatusReport { builds: report().builds, ..healthy() };
         assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
         report.converged = false;
-        report.advice = Some(Advice::from(&apply_despite(&[], &report)));
-        assert_eq!(command(&report), "etcd-manager apply cluster.toml --ssh root");
+        let repaired = |report: &StatusReport| {
+            conclude(report, Some(apply_despite(&[], report))).unwrap().command.unwrap().to_string()
+        };
+        assert_eq!(repaired(&report), "etcd-manager apply cluster.toml --ssh root");
         report.members[0].health = MemberHealth::Unhealthy;
-        assert_eq!(command(&report), "etcd-manager apply cluster.toml");
+        assert_eq!(repaired(&report), "etcd-manager apply cluster.toml");
     }
 
     #[test]

@@ -6,9 +6,9 @@ use host::{
 };
 
 use super::{
-    Advice, AgentReport, BackupReport, DestroyedReport, HostReport, JournalReport,
-    LEGACY_NO_QUORUM_NOTE, LastRequest, PauseReport, QuorumReport, RestorableReport, STATUS_SCHEMA,
-    StatusReport, UnconfirmedRestartReport, legacy, problems, reachability,
+    AgentReport, BackupReport, DestroyedReport, HostReport, JournalReport, LastRequest,
+    PauseReport, QuorumReport, RestorableReport, STATUS_SCHEMA, StatusReport,
+    UnconfirmedRestartReport, legacy, problems, reachability,
 };
 
 pub(super) fn member(name: &str) -> MemberReport {
@@ -221,7 +221,8 @@ pub fn healthy() -> StatusReport {
 pub fn two_hosts_down() -> StatusReport {
     let mut report = healthy();
     report.agent.host.clone_from(&report.hosts[0].host);
-    report.notes.push(LEGACY_NO_QUORUM_NOTE.to_owned());
+    report.control_quorum_lost = true;
+    report.notes.push(legacy::NO_QUORUM.to_owned());
     for (member, host) in report.members.iter_mut().zip(&mut report.hosts).skip(1) {
         let reason = format!("the agent on {} is unreachable: timed out", host.host);
         report.notes.push(format!("{}: cannot tell whether it runs: {reason}", member.name));
@@ -232,13 +233,19 @@ pub fn two_hosts_down() -> StatusReport {
     }
     report.converged = false;
     report.quorum = QuorumReport { voters: 3, healthy: 1, tolerance: -1 };
-    report.advice = Some(Advice::from(&reachability::without_control_group(&report)));
+    report.set_next(reachability::without_control_group(&report));
     report
 }
 
 #[must_use]
 pub fn with_findings(findings: Vec<Problem>) -> StatusReport {
     let mut report = healthy();
-    legacy::write_findings(&mut report, &findings);
-    StatusReport { problems: Some(problems::complete(&report, findings)), ..report }
+    set_findings(&mut report, findings);
+    report
+}
+
+/// Adds the findings to a document as the agent does.
+pub fn set_findings(report: &mut StatusReport, findings: Vec<Problem>) {
+    legacy::write_findings(report, &findings);
+    report.problems = Some(problems::complete(report, findings));
 }

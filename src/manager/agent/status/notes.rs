@@ -10,7 +10,6 @@ use crate::{
     progress,
     status::{
         facts::{ClusterFacts, StatusFacts},
-        legacy::HOST_IS_LEAVING,
         recovery::recovery_note,
     },
 };
@@ -79,7 +78,7 @@ fn leaving(state: &ControlState, spec: &ClusterSpec) -> Vec<Problem> {
     hosts
         .filter(|host| !spec.nodes.iter().any(|node| is_kept(node, host)))
         .map(|host| {
-            let text = format!("the agent on {host} {HOST_IS_LEAVING}");
+            let text = format!("the agent on {host} has not left the control group yet; keep all other hosts running until it has");
             Problem::new(ProblemCode::HostLeaving, Subject::Host(host.to_owned()), text)
         })
         .collect()

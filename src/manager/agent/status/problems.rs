@@ -18,10 +18,10 @@ use supervise::Cause;
 const DISK_FULL_BYTES: u64 = 64 << 20;
 
 impl StatusReport {
-    /// Each problem of the cluster, the most serious first, whatever the agent's build.
+    /// Each problem of the cluster, the most serious first.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
-        self.problems.clone().unwrap_or_else(|| complete(self, legacy::read_findings(self)))
+        self.problems.clone().unwrap_or_else(|| complete(self, Vec::new()))
     }
 
     #[must_use]
@@ -207,7 +207,7 @@ fn of_host(report: &StatusReport, host: &HostReport) -> Problem {
     let reason = host.reason.as_deref().unwrap_or("reason unknown");
     let text = if !host.answers_client {
         format!("agent on {name}{nodes} is unreachable: {reason}")
-    } else if report.agents_lack_quorum() {
+    } else if report.control_quorum_lost {
         format!("{name}{nodes} answers this machine, but {own} is cut off from it: {reason}")
     } else {
         format!("{name}{nodes} answers this machine, but is cut off from {own}: {reason}")
@@ -298,7 +298,7 @@ fn relevant_exit(member: &MemberReport) -> Option<&host::LastExit> {
     member.last_exit.as_ref().filter(|_| member.pid.is_none() || follows_crash)
 }
 
-/// The member's host. Older agents do not report it, but it is usually in the peer URL.
+/// The member's host. Without one in the report, that of its peer URL.
 #[must_use]
 pub fn host_of(member: &MemberReport) -> Option<&str> {
     member.host.as_deref().or_else(|| Some(host_and_port(member.peer_urls.first()?)?.0))

@@ -26,7 +26,7 @@ impl StatusReport {
         if self.is_quorum_unknown() { "QUORUM UNKNOWN" } else { "NO QUORUM" }
     }
 
-    /// The observation behind [`Self::agents_lack_quorum`], if that is true.
+    /// The observation behind `control_quorum_lost`, if that is true.
     #[must_use]
     pub fn control_fault(&self) -> Option<String> {
         let unreachable = self.hosts.iter().filter(|host| !host.answers).count();
@@ -35,7 +35,7 @@ impl StatusReport {
         } else {
             "the agents have no quorum".to_owned()
         };
-        self.agents_lack_quorum().then_some(text)
+        self.control_quorum_lost.then_some(text)
     }
 
     /// Records that the agents of these unreachable hosts answer the command, and corrects the advice.
@@ -67,7 +67,7 @@ impl StatusReport {
             return None;
         }
         let cut_off =
-            if self.agents_lack_quorum() { self.agent.host.clone() } else { hosts.join(", ") };
+            if self.control_quorum_lost { self.agent.host.clone() } else { hosts.join(", ") };
         let repair = format!("repair the connections between {cut_off} and the other hosts");
         Some(lookup_remedy(self).map_or(repair, str::to_owned))
     }
@@ -80,7 +80,7 @@ pub(super) fn expired_certificate(report: &StatusReport) -> Option<Remedy> {
     let text = format!(
         "replace the expired certificate in {file}; the unreachable hosts may be running. If the CA has expired, follow docs/access/certificates.md#replace-an-expired-ca"
     );
-    report.agents_lack_quorum().then(|| Remedy::manual(text))
+    report.control_quorum_lost.then(|| Remedy::manual(text))
 }
 
 /// The remedy if the system's resolver failed for a host.
@@ -92,7 +92,7 @@ fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
 }
 
 pub(super) fn unless_lost(report: &StatusReport, lost: Vec<String>) -> Remedy {
-    let first = lookup_remedy(report).unwrap_or_else(|| if report.agents_lack_quorum() {
+    let first = lookup_remedy(report).unwrap_or_else(|| if report.control_quorum_lost {
         "bring back or reconnect the unreachable hosts and start their agents. Reinstalled hosts need `control recover`; follow docs/operations/recovery.md#if-most-hosts-were-reinstalled"
     } else {
         "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host"

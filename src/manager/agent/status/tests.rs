@@ -74,14 +74,6 @@ fn every_exit_cause_is_documented() {
 }
 
 #[test]
-fn a_lost_control_quorum_is_recognised_by_its_field_or_the_note_of_older_agents() {
-    let note = "the agents have no quorum: nodes run on and are restarted when they crash, but nothing can be changed until a majority of the agents answers";
-    assert!(!report().agents_lack_quorum());
-    assert!(StatusReport { control_quorum_lost: true, ..report() }.agents_lack_quorum());
-    assert!(StatusReport { notes: vec![note.to_owned()], ..report() }.agents_lack_quorum());
-}
-
-#[test]
 fn a_drain_names_its_end_and_warns_after_an_hour() {
     let held = control::Drain { host: "10.0.34.15".to_owned(), ..control::Drain::default() };
     assert!(
@@ -95,18 +87,6 @@ fn a_drain_names_its_end_and_warns_after_an_hour() {
 fn the_document_reads_back() {
     let text = serde_json::to_string(&report()).unwrap();
     assert_eq!(serde_json::from_str::<StatusReport>(&text).unwrap(), report());
-}
-
-#[test]
-fn the_codes_that_commands_need_are_recovered_from_an_older_agents_text() {
-    let leaving = format!("the agent on h {}", legacy::HOST_IS_LEAVING);
-    let report = with_findings(vec![
-        Problem::new(ProblemCode::HostLeaving, host::problem::Subject::Host("h".into()), leaving),
-        Problem::of_cluster(ProblemCode::AgentBehind, crate::STATE_IS_BEHIND),
-        Problem::of_cluster(ProblemCode::ChangePending, "start n1: it is down"),
-        Problem::of_node(ProblemCode::ChangeWaiting, "n1", "it starts").advising("wait"),
-    ]);
-    assert_eq!(StatusReport { problems: None, ..report.clone() }.problems(), report.problems());
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::{
     status::{
         StatusReport,
         facts::ClusterFacts,
-        legacy::{OF_AGENT, RESTARTED, THIN, of_sentences},
+        legacy::{OF_AGENT, of_sentences},
         space::space_warnings,
     },
 };
@@ -87,7 +87,10 @@ pub(super) fn of_members(report: &StatusReport) -> Vec<Problem> {
         let rest = report.members.iter().filter(|member| !votes(member));
         let rest: Vec<&str> = rest.map(|member| member.name.as_str()).collect();
         let cause = if rest.is_empty() { "" } else { "; unhealthy or not voting: " };
-        Problem::of_cluster(ProblemCode::NoRedundancy, format!("{THIN}{cause}{}", rest.join(", ")))
+        Problem::of_cluster(
+            ProblemCode::NoRedundancy,
+            format!("one more failure will stop the cluster{cause}{}", rest.join(", ")),
+        )
     });
     let members = report
         .members
@@ -221,7 +224,7 @@ fn flapping(member: &MemberReport) -> Option<Problem> {
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
     let last = last_exit.as_ref().filter(|_| *restarts >= RESTARTS_MAX && is_recent)?;
     let exit = if last.is(Cause::Unknown) { "not observed, as after a reboot" } else { &last.text };
-    let text = format!("{name}{RESTARTED}{restarts} times; last exit: {exit}");
+    let text = format!("{name} was restarted {restarts} times; last exit: {exit}");
     Some(
         Problem::new(ProblemCode::MemberRestarted, Subject::Node(name.clone()), text)
             .advising(&last.remedy),

@@ -124,7 +124,7 @@ pub(super) fn agent_host(report: &StatusReport) -> &str {
 }
 
 pub(super) fn has_majority(report: &StatusReport) -> bool {
-    !report.agents_lack_quorum() && !report.removed
+    !report.control_quorum_lost && !report.removed
 }
 
 /// Runs a call with a time limit.

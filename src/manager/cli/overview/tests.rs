@@ -1,6 +1,9 @@
 //! Tests of the answers, the operation in progress and staleness, and the fixtures of the views.
 
-use host::MemberHealth;
+use host::{
+    MemberHealth,
+    problem::{Problem, ProblemCode},
+};
 use serde_json::json;
 
 use super::{failover::is_same_cluster, *};
@@ -26,6 +29,10 @@ pub(crate) fn report() -> StatusReport {
         member.host = Some(host.host.clone());
     }
     report
+}
+
+pub(crate) fn add_problem(report: &mut StatusReport, code: ProblemCode, text: &str) {
+    agent::fixtures::set_findings(report, vec![Problem::of_cluster(code, text)]);
 }
 
 /// Numbered events from their kind, description and outcome.
@@ -141,7 +148,7 @@ fn writes_that_no_delta_will_save_are_a_warning() {
     assert_eq!(gap.loss.level, Level::Warning);
     let mut report = StatusReport { warnings: Vec::new(), ..report() };
     assert_eq!(answers::loss(&report, Some(1), NOW_MS + 60_000).level, Level::Good);
-    report.warnings.push("writes are not recorded".to_owned());
+    add_problem(&mut report, ProblemCode::BackupTaskFailing, "writes are not recorded");
     assert_eq!(answers::loss(&report, Some(1), NOW_MS + 60_000).level, Level::Warning);
 }
 
@@ -194,7 +201,9 @@ fn an_operation_has_only_the_steps_of_its_own_request() {
     ];
     let mut busy = report();
     busy.goal = Some(spec::GoalKind::Converge);
-    busy.notes = vec!["to do: restart n2: flags".to_owned(), "to do: restart n3: flags".to_owned()];
+    let steps = ["restart n2: flags", "restart n3: flags"];
+    busy.problems =
+        Some(steps.map(|it| Problem::of_cluster(ProblemCode::ChangePending, it)).into());
     let shown = overview(busy.clone(), events(&rows), 0);
     assert_eq!(shown.answers.activity.text, "apply spec revision 12 (9s): restart n2");
     let operation = shown.operation.unwrap();

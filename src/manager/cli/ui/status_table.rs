@@ -335,7 +335,7 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
     }
     // Without a quorum, the recorded leader is stale.
     let leader = report.hosts.iter().find(|host| host.role == RaftRole::Leader);
-    let leader = leader.filter(|_| view.is_wide && !report.agents_lack_quorum());
+    let leader = leader.filter(|_| view.is_wide && !report.control_quorum_lost);
     line.extend(leader.map(|leader| format!("; leader: {}", leader.host)));
     line
 }

@@ -11,7 +11,6 @@ use super::{Image, RecoveryRequest};
 use crate::salvage::Salvage;
 
 /// A step of a recovery. Each step names its attempt, and is rejected if that attempt has finished.
-/// Since version 7.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum RecoveryEntry {
@@ -45,17 +44,16 @@ pub enum RecoveryEntry {
     /// A host has durably accepted the choice. Proposed by that host's agent.
     Accepted { attempt: Attempt, member: MemberId },
     /// A host's delta recorder has stopped and stored its buffer. Proposed by that host's agent.
-    /// Since version 12.
     Flushed {
         attempt: Attempt,
         host: String,
         /// The access control that it observed last.
         access: Option<Access>,
     },
-    /// The content of the image is decided. Proposed by the seed's agent. Since version 12.
+    /// The content of the image is decided. Proposed by the seed's agent.
     Salvaged { attempt: Attempt, salvage: Box<Salvage> },
     /// A test member built from the image has served a write and a read. Proposed by the seed's
-    /// agent. Since version 12.
+    /// agent.
     Verified { attempt: Attempt },
     /// The image has been built.
     Imaged { attempt: Attempt, image: Image },
@@ -84,7 +82,7 @@ pub enum RecoveryEntry {
     /// Aborts the recovery, so the old generation may run again. Whichever of `Open` and `Abort` is
     /// committed first wins.
     Abort { attempt: Attempt, reason: String },
-    /// Ends a recovery whose new generation does not serve. Since version 15.
+    /// Ends a recovery whose new generation does not serve.
     Failed { attempt: Attempt, reason: String },
     /// Adds a note to the timeline.
     #[serde(rename = "told")]
@@ -92,32 +90,6 @@ pub enum RecoveryEntry {
 }
 
 impl RecoveryEntry {
-    /// Whether only agents of [`super::PREPARE_VERSION`] understand it.
-    pub(crate) fn needs_prepare_version(&self) -> bool {
-        matches!(self, Self::Begin { request, .. } if request.revision_ceiling().is_some())
-    }
-
-    /// Whether only agents of [`super::REPAIR_VERSION`] understand it.
-    pub(crate) const fn needs_repair_version(&self) -> bool {
-        matches!(self, Self::Begin { request, .. } if !request.trust.is_strict() || !request.addresses.is_unchanged())
-            || matches!(self, Self::Failed { .. })
-    }
-
-    /// Whether only agents of [`super::STOCK_VERSION`] understand it.
-    pub(crate) fn needs_stock_version(&self) -> bool {
-        matches!(self, Self::Attested { attestation, .. } if attestation.is_stock())
-            || matches!(self, Self::Imaged { image, .. } if image.clears_alarms)
-    }
-
-    /// Whether only agents of [`crate::salvage::SALVAGE_VERSION`] understand it.
-    pub(crate) const fn needs_salvage_version(&self) -> bool {
-        match self {
-            Self::Flushed { .. } | Self::Salvaged { .. } | Self::Verified { .. } => true,
-            Self::Imaged { image, .. } => image.is_unverified,
-            _ => false,
-        }
-    }
-
     #[must_use]
     pub(crate) const fn attempt(&self) -> Attempt {
         match self {

@@ -26,7 +26,7 @@ pub struct GroupRecord {
     #[serde(rename = "reign")]
     pub leader: Option<LeaderRecord>,
     /// The IDs of abandoned predecessors of this group. An agent that returns from one of them
-    /// restarts as a new member. Since version 7.
+    /// restarts as a new member.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former: BTreeSet<u64>,
 }
@@ -100,8 +100,8 @@ impl GroupRecord {
         self.lacking(version).is_empty()
     }
 
-    /// Lists the host and build of each agent that does not understand entry `version`. An agent
-    /// that has not announced itself is assumed to understand [`ENTRY_VERSION_LEAST`].
+    /// Lists the host and build of each agent that does not understand entry `version`. Every
+    /// agent counts as understanding [`ENTRY_VERSION_LEAST`], because an older one gets no entries.
     #[must_use]
     pub fn lacking(&self, version: u32) -> Vec<String> {
         let lacks = |agent: &&AgentRecord| agent.entry_version.max(ENTRY_VERSION_LEAST) < version;
@@ -110,6 +110,13 @@ impl GroupRecord {
             build => format!("{} ({build})", agent.host),
         };
         self.agents.values().filter(lacks).map(name).collect()
+    }
+
+    /// Whether this member has yet to announce [`ENTRY_VERSION_LEAST`]. After an upgrade its record is
+    /// outdated, so only the agent itself can tell.
+    #[must_use]
+    pub fn may_be_too_old(&self, member: u64) -> bool {
+        self.agents.get(&member).is_none_or(|agent| agent.entry_version < ENTRY_VERSION_LEAST)
     }
 
     /// Whether every agent has announced its entry version.

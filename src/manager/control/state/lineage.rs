@@ -92,10 +92,10 @@ pub struct Destroyed {
     pub at_ms: u64,
     /// The last spec revision. A later cluster continues the numbering.
     pub spec_revision: u64,
-    /// Whether the cluster was released and keeps running without this manager. Since version 8.
+    /// Whether the cluster was released and keeps running without this manager.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_released: bool,
-    /// Whether it was released to plain units, so that no original is restored. Since version 18.
+    /// Whether it was released to plain units, so that no original is restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ejected: bool,
 }
@@ -221,7 +221,7 @@ pub struct Settled {
     pub reason: String,
     /// The goal's sequence number.
     pub number: u64,
-    /// The node that failed and was rolled back to its previous configuration. Since version 6.
+    /// The node that failed and was rolled back to its previous configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<String>,
 }

@@ -194,8 +194,8 @@ impl ControlState {
         // Grow the cluster back to the spec, unless the spec's last apply was incomplete.
         let revision = self.spec_revision();
         if self.goal.is_none() && self.reached_revision == revision {
-            // Earlier versions have no users in the spec, and must reach the same state.
-            let keeps_accounts = self.entry_version >= crate::recovery::REPAIR_VERSION;
+            // A log from before version 15 has no users in its spec, and must replay to the same state.
+            let keeps_accounts = self.entry_version >= 15;
             self.deferred = Some(Goal::Converge(ApplyOptions {
                 revision,
                 keeps_accounts,

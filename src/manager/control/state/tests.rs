@@ -96,7 +96,6 @@ fn a_created_cluster_is_released_only_by_an_ejection_and_only_when_idle() {
         Entry::Paused { reason: "eject".into() },
     ]);
     let ejected = envelope(Entry::Ejected { cluster: "c".into() });
-    assert_eq!(ejected.entry.version(), 18);
     assert!(state.apply(&envelope(Entry::Released { cluster: "c".into() })).is_err());
     state.goal = Some(Goal::Stop { nodes: [].into() });
     assert!(state.apply(&ejected).is_err());
@@ -246,13 +245,15 @@ fn an_agent_that_does_not_understand_an_entry_is_named_with_its_build() {
         entry_version,
         ..AgentRecord::default()
     };
-    let agents = [(1, agent("a", "0.1.0", 3)), (2, agent("b", "0.2.0", 9)), (3, agent("c", "", 0))];
+    let agents =
+        [(1, agent("a", "1.2.0", 19)), (2, agent("b", "2.0.0", 21)), (3, agent("c", "", 0))];
     let mut group = GroupRecord { agents: agents.into(), ..GroupRecord::default() };
-    assert!(group.understands(3) && !group.is_reported());
-    assert_eq!(group.lacking(4), ["a (0.1.0)", "c (build unknown)"]);
+    assert!(group.understands(20) && !group.is_reported());
+    assert_eq!([1, 2, 3, 4].map(|it| group.may_be_too_old(it)), [true, false, true, true]);
+    assert_eq!(group.lacking(21), ["a (1.2.0)", "c (build unknown)"]);
     group.agents.remove(&1);
     group.agents.remove(&3);
-    assert!(group.understands(9) && group.is_reported());
+    assert!(group.understands(21) && group.is_reported());
 }
 
 /// Covers safety rule R2 (docs/internals/invariants.md).

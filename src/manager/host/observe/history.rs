@@ -1,11 +1,8 @@
 //! The planner's view of the control state: the recorded cluster, nodes and operator decisions.
 
-use control::{CONVERSION_VERSION, ControlState};
+use control::ControlState;
 use plan::{Fact, History, PastNode};
 use spec::Loaded;
-
-/// Agents before this entry version call `AuthStatus` even while a member runs etcd 3.4.
-const SAFE_AUTH_STATUS_VERSION: u32 = 14;
 
 /// Extracts the planner's history from the control state.
 pub fn history(state: &ControlState) -> History {
@@ -25,8 +22,6 @@ pub fn history(state: &ControlState) -> History {
         stopped: state.stopped(),
         drained: state.drained(),
         lost: state.lost.clone(),
-        agents_calling_auth_status: state.group.lacking(SAFE_AUTH_STATUS_VERSION),
-        agents_without_conversion: state.group.lacking(CONVERSION_VERSION),
         divergent: state.divergences().map(|(node, _)| node.clone()).collect(),
         is_started: state.spec.is_some() && state.started_revision == state.spec_revision(),
     }

@@ -18,7 +18,7 @@ use std::{
 
 use base::{limits::scan_time, v2::V2Keys, versions::Program};
 use client::ClientError;
-use control::recovery::{Recovery, STOCK_VERSION};
+use control::recovery::Recovery;
 use disk::{Disk, Open, RealDisk};
 use nix::libc::SIGKILL;
 use serde::Deserialize;
@@ -71,13 +71,10 @@ pub(crate) async fn has_earlier_node(host: &Host) -> bool {
 
 /// The paths of a temporary member.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "switches of `etcd-node restore`")]
 pub(crate) struct ScratchMember {
     program: PathBuf,
     /// `None` runs `program` as the agent's user, on `socket`.
     server: Option<Server>,
-    /// Whether the snapshot's alarms are cleared, as a restore by these agents would clear them.
-    clears_alarms: bool,
     discards_v2_keys: bool,
     /// Whether authentication is turned off, so that the keys can be read without credentials.
     disables_auth: bool,
@@ -110,7 +107,6 @@ impl ScratchMember {
         Self {
             program: Binary::InTree.resolve(&host.settings.manager),
             server: None,
-            clears_alarms: host.control.state().group.understands(STOCK_VERSION),
             discards_v2_keys: abandons_v2_keys(host),
             disables_auth: false,
             restore_flags: Vec::new(),
@@ -212,7 +208,7 @@ impl ScratchMember {
         ];
         restore.extend(self.server.as_ref().and_then(Server::restore_flag));
         restore.extend_from_slice(&self.restore_flags);
-        restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
+        restore.push("--clear-alarms".to_owned());
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
         let result = watched_tool::run(

@@ -171,7 +171,7 @@ pub(super) fn check_ready(report: &StatusReport) -> Result<(), Failure> {
     } else if !report.converged
         || report.goal.is_some()
         || report.awaits_restore
-        || report.agents_lack_quorum()
+        || report.control_quorum_lost
         || !report.divergent.is_empty()
         || report.has(&ProblemCode::RecoveryRunning)
     {

@@ -5,12 +5,12 @@ use base::versions::{Release, Version};
 use spec::Binary;
 
 use crate::{
-    action::{Action, Note},
+    action::Note,
     check::{
         CheckInput,
         versions::{refused, started, versions},
     },
-    observation::{AgentState, DataFormat, Fact, Member, NodeObservation},
+    observation::{DataFormat, Member, NodeObservation},
 };
 
 const V3_5: Release = Release::V3_5;
@@ -153,45 +153,6 @@ pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &CheckInput<'_>) -> Vec
     if has_auth && !is_started { vec![refused(None, text, remedy)] } else { Vec::new() }
 }
 
-/// Stock 3.5 logs each `AuthStatus` call, and a 3.4 member panics on that entry at every start. An
-/// upgrade that has already started is allowed to finish, which ends the risk.
-pub(crate) fn no_agent_crashes_3_4_members(case: &CheckInput<'_>) -> Vec<Note> {
-    let agents = &case.history.agents_calling_auth_status;
-    let has_deltas = case.spec.backup.as_ref().is_some_and(|backup| backup.deltas.is_some());
-    // An agent that the plan starts is of this build.
-    if agents.is_empty() || !has_deltas || case.observation.agent == Fact::Known(AgentState::Absent)
-    {
-        return Vec::new();
-    }
-    let mut starts = started(case);
-    if case.actions().any(|action| matches!(action, Action::Bootstrap { .. })) {
-        let nodes = case.observation.nodes.iter();
-        starts.extend(nodes.filter_map(|node| Some((node, node.next_program()?.version))));
-    }
-    let answering = case.observation.nodes.iter().filter(|node| node.status.known().is_some());
-    let running: Vec<(&NodeObservation, Version)> =
-        answering.filter_map(|node| Some((node, node.version()?))).collect();
-    let logs_calls = |(node, version): &(&NodeObservation, Version)| {
-        version.release >= V3_5 && !is_ours(case, &node.name) && !is_in_tree(case, &node.name)
-    };
-    let is_old = |(_, version): &(&NodeObservation, Version)| version.release < V3_5;
-    let is_mixed = running.iter().any(logs_calls) && running.iter().any(is_old);
-    let all = || running.iter().chain(&starts);
-    let mixes = all()
-        .filter(|it| logs_calls(it) && !it.0.is_program_ours)
-        .any(|(new, _)| all().any(|other| is_old(other) && other.0.name != new.name));
-    if is_mixed || !mixes {
-        return Vec::new();
-    }
-    let text = format!(
-        "cannot run stock etcd 3.5 alongside 3.4: to record backup deltas, the agent on {} makes a \
-         call that would crash the 3.4 members",
-        agents.join(", ")
-    );
-    let remedy = "upgrade etcd-manager there, or set `deltas = false` under [backup] until all members run 3.5";
-    vec![refused(None, text, remedy)]
-}
-
 /// etcd 3.5 and later do not start with the `capnslog` logger.
 pub(crate) fn no_log_form_that_is_gone(case: &CheckInput<'_>) -> Vec<Note> {
     let evaluate = |(node, desired): (&NodeObservation, Version)| {
@@ -219,7 +180,7 @@ mod tests {
     use crate::{
         action::NoteKind,
         fixture::PlanFixture,
-        observation::{DataDir, Fact, Process},
+        observation::{DataDir, Process},
     };
 
     /// Three nodes that run `running`, with a spec that asks for `desired`.

@@ -345,30 +345,6 @@ fn a_logger_that_is_refused_is_not_also_reported_as_ignored() {
     assert!(plan.is_refused() && !plan.has(NoteKind::Drift), "{:?}", plan.notes);
 }
 
-#[test]
-fn older_agents_prevent_stock_3_5_next_to_3_4_while_deltas_are_recorded() {
-    let with_old_agent = |count, from, to| {
-        let mut fixture = fixture(count, from, to);
-        fixture.history.agents_calling_auth_status = vec!["h2 (0.1.0)".to_owned()];
-        fixture
-    };
-    let mut fixture = with_old_agent(3, "3.4.23", "3.5.33");
-    assert_refused(&fixture, "the agent on h2");
-    let mut started = fixture.clone();
-    runs(&mut started, "n2", "3.5.33");
-    wants(&mut started, "3.5.33");
-    fixture.spec.backup.as_mut().expect("a backup section").deltas = None;
-    for allowed in [
-        fixture,
-        started,
-        with_old_agent(1, "3.4.23", "3.5.33"),
-        with_old_agent(3, "3.4.23", OURS),
-        with_old_agent(3, "3.5.33", "3.6.14"),
-    ] {
-        assert!(!planned(&allowed).is_empty());
-    }
-}
-
 /// Makes a running node one that keeps exiting: in a crash loop, or else just started again.
 fn crashes(fixture: &mut PlanFixture, name: &str, is_looping: bool) {
     let Fact::Known(Process::Running(run)) = fixture.observed_mut(name).process.clone() else {

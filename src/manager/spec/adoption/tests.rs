@@ -118,16 +118,15 @@ fn certificate_paths_fit_one_template_or_are_set_per_node() {
     let spec = spec_of(&nodes, &around());
     assert_eq!(spec.nodes[1].flags["peer-key-file"], "/pki/etcd_conf2/server.key");
     assert_eq!(changes(&nodes, &spec), [""; 0]);
-    assert!(spec.entry_version < 14);
     let nodes = [secured(1, "a"), secured(2, "b")];
     let spec = spec_of(&nodes, &around());
     assert_eq!(spec.nodes[1].flags["cert-file"], "/pki/b/server.crt");
-    assert_eq!((changes(&nodes, &spec).len(), spec.entry_version), (0, 14));
+    assert_eq!(changes(&nodes, &spec), [""; 0]);
     let mut silent = secured(1, "a");
     silent.found.flags.remove("client-cert-auth");
     let spec = spec_of(&[silent.clone()], &around());
     let has = |flag| spec.nodes[0].flags.contains_key(flag);
-    assert!(has("trusted-ca-file") && !has("client-cert-auth") && spec.entry_version == 15);
+    assert!(has("trusted-ca-file") && !has("client-cert-auth"));
     assert_eq!(changes(&[silent], &spec), [""; 0]);
     let mut nameless = secured(1, "a");
     nameless.found.flags.remove("trusted-ca-file");
@@ -226,10 +225,8 @@ fn a_spec_has_one_user() {
 #[test]
 fn the_variable_for_an_unsupported_cpu_reaches_the_restarted_node() {
     let mut listed = node(15, &[]);
-    assert!(spec_of(std::slice::from_ref(&listed), &around()).entry_version < 14);
     listed.found.environment.insert(crate::UNSUPPORTED_ARCH.to_owned(), "arm64".to_owned());
     let spec = spec_of(std::slice::from_ref(&listed), &around());
-    assert_eq!(spec.entry_version, 14);
     assert_eq!(differences(&[&listed.found], &spec, MANAGER.as_ref()), []);
     let desired =
         launch(&spec, &spec.nodes[0], &Lineage::first(&spec, Uuid::nil()), MANAGER.as_ref());

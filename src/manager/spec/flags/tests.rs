@@ -26,7 +26,7 @@ fn digest(spec: &ClusterSpec) -> String {
 }
 
 #[test]
-fn renaming_a_flag_needs_a_new_agent_but_no_restart() {
+fn renaming_a_flag_needs_no_restart() {
     for (old, new) in [
         ("experimental-corrupt-check-time = '24h'", "corrupt-check-time = '1d'"),
         (
@@ -38,9 +38,8 @@ fn renaming_a_flag_needs_a_new_agent_but_no_restart() {
         let (old, new) = (draft(old, "").unwrap(), draft("", new).unwrap());
         assert_eq!(digest(&old), digest(&new));
         assert_ne!(digest(&old), digest(&draft("", "").unwrap()));
-        assert_eq!((old.entry_version, new.entry_version), (1, 14));
     }
-    assert_eq!(draft("v2-deprecation = 'write-only-skip-check'", "").unwrap().entry_version, 14);
+    draft("v2-deprecation = 'write-only-skip-check'", "").unwrap();
 }
 
 #[test]

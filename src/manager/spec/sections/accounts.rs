@@ -61,15 +61,6 @@ pub(super) fn check_names(spec: &ClusterSpec, raw: &RawSpec, report: &mut Report
     }
 }
 
-/// Whether a user or role has `@` in its name, which older agents reject.
-pub(super) fn has_address(raw: &RawSpec) -> bool {
-    raw.users
-        .iter()
-        .chain(&raw.roles)
-        .filter_map(|it| it.text("name"))
-        .any(|it| it.value.contains('@'))
-}
-
 /// The tables that have a valid and unique name.
 fn by_name<'a>(
     table: Table,
@@ -150,7 +141,6 @@ mod tests {
         let spec = parse("[[role]]\nname = 'r'\nread = ['/a', '/b']\nwrite = '/a'").unwrap().spec;
         let expected = [("/a".to_owned(), Access::ReadWrite), ("/b".to_owned(), Access::Read)];
         assert_eq!(spec.accounts.roles["r"], expected.into());
-        assert_eq!(spec.entry_version, 15);
     }
 
     #[test]
@@ -170,10 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn an_email_address_is_a_name_for_current_agents() {
+    fn an_email_address_is_a_name() {
         for table in ["user", "role"] {
             let named = |name: &str| parse(&format!("[[{table}]]\nname = '{name}'"));
-            assert_eq!(named("ann@example.com").unwrap().spec.entry_version, 18);
+            named("ann@example.com").unwrap();
             assert!(named("@ann").is_err() && named("ann@a/b").is_err());
         }
     }

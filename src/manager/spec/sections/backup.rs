@@ -100,11 +100,6 @@ pub(crate) fn read(
     Some((spec, dirs))
 }
 
-/// Whether the table uses object stores.
-pub(crate) fn has_stores(section: &Section) -> bool {
-    store_span(section).is_some()
-}
-
 /// The span of the first object store.
 fn store_span(section: &Section) -> Option<Range<usize>> {
     let store = section.urls("to")?.value.iter().find(|it| StoreUrl::is_meant(&it.value))?;
@@ -228,12 +223,11 @@ mod tests {
     const SPEC: &str = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n";
 
     #[test]
-    fn backup_settings_are_read_and_need_entry_version_9() {
+    fn backup_settings_are_read() {
         let text = format!(
             "{SPEC}[backup]\nto = [\"backups\", \"/mnt/nas\"]\nevery = \"6h\"\nkeep-last = 9\n"
         );
         let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
-        assert_eq!(spec.entry_version, 9);
         let backup = spec.backup.unwrap();
         assert_eq!(backup.to, ["/c/backups", "/mnt/nas"].map(PathBuf::from));
         assert_eq!(backup.scratch, None);
@@ -247,7 +241,7 @@ mod tests {
     #[test]
     fn a_spec_has_local_backups_that_fit_the_disk_unless_it_turns_them_off() {
         let read = |table: &str| parse("/c/cluster.toml".as_ref(), &format!("{SPEC}{table}"));
-        for (table, version) in [("", 1), ("[backup]\nevery = '2h'", 21)] {
+        for (table, version) in [("", 20), ("[backup]\nevery = '2h'", 21)] {
             let spec = read(table).unwrap().spec;
             let backup = spec.backup.unwrap();
             assert_eq!(backup.to, [PathBuf::from("/c/data/backups")]);
@@ -262,11 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn object_stores_get_a_staging_directory_and_need_entry_version_11() {
+    fn object_stores_get_a_staging_directory() {
         let read = |lines: &str| {
             let text = format!("{SPEC}[backup]\n{lines}\n");
             let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
-            assert_eq!(spec.entry_version, 11, "{lines}");
             spec.backup.unwrap()
         };
         let alone = read("to = \"s3://b/etcd\"");

@@ -66,7 +66,6 @@ mod tests {
                  [[node]]\nname = 'n2'\nhost = '127.0.0.3'\n"
             );
             let spec = parse("/c.toml".as_ref(), &text).ok()?.spec;
-            assert_eq!(spec.entry_version, 18);
             Some(names_of_host(&spec, host)?.join(" "))
         };
         assert_eq!(

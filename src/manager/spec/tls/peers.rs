@@ -83,17 +83,17 @@ mod tests {
 
     #[test]
     fn the_peer_port_is_open_only_if_nothing_decides_about_it() {
-        for (tls, flags, marker, is_open, version) in [
-            ("mode = 'managed'", "", None, true, 1),
-            ("mode = 'managed'", "peer-cert-allowed-cn = 'a'", None, false, 1),
-            ("mode = 'managed'\nrestrict-peers = false", "", None, false, 15),
-            ("mode = 'managed'\nrestrict-peers = true", "", Some(HOST_MARKER), false, 15),
-            ("mode = 'off'", "", None, false, 1),
+        for (tls, flags, marker, is_open) in [
+            ("mode = 'managed'", "", None, true),
+            ("mode = 'managed'", "peer-cert-allowed-cn = 'a'", None, false),
+            ("mode = 'managed'\nrestrict-peers = false", "", None, false),
+            ("mode = 'managed'\nrestrict-peers = true", "", Some(HOST_MARKER), false),
+            ("mode = 'off'", "", None, false),
         ] {
             let spec = spec(tls, flags).unwrap();
             let flag = spec.nodes[0].flags.get(FLAG).map(String::as_str);
-            let found = (flag, spec.has_open_peer_port, spec.entry_version);
-            assert_eq!(found, (marker, is_open, version), "{tls} {flags}");
+            let found = (flag, spec.has_open_peer_port);
+            assert_eq!(found, (marker, is_open), "{tls} {flags}");
         }
     }
 

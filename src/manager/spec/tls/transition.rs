@@ -94,7 +94,6 @@ mod tests {
              [[node]]\nname = 'n'\nhost = '127.0.0.2'\n{node}"
         );
         let spec = parse_draft("/c.toml".as_ref(), &text).map_err(|it| it.to_string())?.spec;
-        assert_eq!(spec.entry_version, 15);
         assert_eq!(spec.nodes[0].advertise_client_urls, ["https://127.0.0.2:2379"]);
         Ok(launch(&spec, &spec.nodes[0], &Lineage::first(&spec, uuid::Uuid::nil()), "/m".as_ref()))
     }

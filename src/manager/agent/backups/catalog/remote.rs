@@ -49,7 +49,7 @@ pub struct AgentFiles {
     is_store: bool,
     /// For an agent that has no spec.
     directories: Option<BackupDirectories>,
-    /// Cleared once `DescribeDeltas` has failed, as it does with an older agent.
+    /// Cleared once `DescribeDeltas` has failed.
     describes: AtomicBool,
     pace: Arc<Pace>,
     /// The retries that are left. There are none before the first successful read.

@@ -6,7 +6,6 @@ use base::ErrorChain;
 use control::{
     ControlState, Entry,
     recovery::{Phase, Recovery, RecoveryEntry},
-    salvage::SALVAGE_VERSION,
 };
 use lineage::{Access, Attempt, VoterReport};
 use tokio::time::timeout;
@@ -31,7 +30,7 @@ pub(crate) async fn report(cluster: &AgentContext) {
             && !recovery.recorders.contains_key(&host)
     };
     let Some(recovery) = state.recovery.as_ref().filter(awaits_report) else { return };
-    if !records_deltas(cluster) || !state.group.understands(SALVAGE_VERSION) {
+    if !records_deltas(cluster) {
         return;
     }
     let observed = super::auth::last_observed(cluster);

@@ -3,7 +3,7 @@
 //! resumed: the data has one format or the other, and the next plan continues from that.
 
 use base::ErrorChain;
-use control::{CONVERSION_VERSION, Task};
+use control::Task;
 use host::StopOutcome;
 use plan::{NodeObservation, Process};
 use spec::Launch;
@@ -71,9 +71,6 @@ impl Step<'_> {
     /// The generation for which conversions are ordered (R3).
     fn conversion_epoch(&self) -> Result<u64, StepError> {
         let state = self.cluster.control.state();
-        if !state.group.understands(CONVERSION_VERSION) {
-            return Err(StepError::ConversionUnsupported);
-        }
         Ok(state.lineage().ok_or(StepError::NotBootstrapped)?.epoch.get())
     }
 

@@ -1,7 +1,7 @@
 //! The committed record of a running defragmentation. It keeps a new leader agent from restarting that
 //! member, which looks unhealthy, or from stopping another.
 
-use control::{ControlError, Defragmentation, Entry, recovery::REPAIR_VERSION};
+use control::{ControlError, Defragmentation, Entry};
 use plan::NodeObservation;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -10,18 +10,13 @@ use crate::{cluster::AgentContext, hosts};
 /// A member's health reflects a defragmentation after this long.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Commits the record, unless an agent is too old for it.
 pub(super) async fn begin(
     cluster: &AgentContext,
     node: &str,
     limit: Duration,
 ) -> Result<(), ControlError> {
-    if cluster.control.state().group.understands(REPAIR_VERSION) {
-        let running =
-            Some(Defragmentation { node: node.to_owned(), limit_ms: base::millis(limit) });
-        cluster.commit_as_leader(Entry::Defragmentation { running }).await?;
-    }
-    Ok(())
+    let running = Some(Defragmentation { node: node.to_owned(), limit_ms: base::millis(limit) });
+    cluster.commit_as_leader(Entry::Defragmentation { running }).await.map(drop)
 }
 
 /// Ends the record. After a failure, the leader's [`await_abandoned`] does.

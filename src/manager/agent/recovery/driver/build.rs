@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
-    recovery::{Built, Image, REPAIR_VERSION, Recovery, RecoveryEntry, STOCK_VERSION},
+    recovery::{Built, Image, Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
 use host::ImageFacts;
@@ -112,11 +112,8 @@ impl RecoveryDriver {
         choice: &Choice,
     ) -> Result<Next, ControlError> {
         let Recovery { request, accepted, attempt, .. } = recovery;
-        if !(request.manual
-            && self.cluster.control.state().group.understands(REPAIR_VERSION)
-            && may_open_empty(&recovery.evidence(), choice, accepted))
-        {
-            let reason = "the source of an earlier attempt is gone. To end that attempt, run `etcd-manager recover` when every voter's host runs a current agent or is named in `--lost`";
+        if !(request.manual && may_open_empty(&recovery.evidence(), choice, accepted)) {
+            let reason = "the source of an earlier attempt is gone. To end that attempt, run `etcd-manager recover` when every voter's host runs its agent or is named in `--lost`";
             return self.abort(recovery, reason.to_owned()).await;
         }
         let voters = request.voters.iter().filter(|(member, _)| accepted.contains(member));
@@ -182,8 +179,8 @@ impl RecoveryDriver {
         match made {
             Ok(ImageFacts { sha256, bytes, revision, is_unverified }) => {
                 let host = location.host.clone();
-                let clears_alarms = self.cluster.control.state().group.understands(STOCK_VERSION);
-                let image = Image { host, sha256, bytes, revision, is_unverified, clears_alarms };
+                let image =
+                    Image { host, sha256, bytes, revision, is_unverified, clears_alarms: true };
                 self.commit_recovery(RecoveryEntry::Imaged { attempt, image }).await?;
                 Ok(Next::Again)
             }

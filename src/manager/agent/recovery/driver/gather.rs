@@ -14,7 +14,6 @@ use spec::ClusterSpec;
 use tokio::time::Duration;
 
 use crate::recovery::{
-    backup_evidence,
     driver::{Next, RecoveryDriver},
     view::View,
 };
@@ -44,7 +43,7 @@ impl RecoveryDriver {
         let lineage = || Identity {
             cluster: evidence.cluster,
             epoch: recovery.attempt.epoch,
-            token: host::recovery_token(&spec.token, &self.cluster.control.state(), &recovery),
+            token: host::recovery_token(&spec.token, &recovery),
             cluster_id: None,
         };
         if let Some((_, seed)) = recovery.request.begins_with_snapshot(&evidence) {
@@ -150,16 +149,12 @@ impl RecoveryDriver {
         is_adopted: bool,
     ) -> Result<Next, ControlError> {
         let has_backups = spec.backup.is_some() && !choice.is_of_snapshot();
-        let unused = backup_evidence::unused(&self.cluster.control.state()).filter(|_| has_backups);
         // Backups and deltas may reduce a bound. The limit is then checked when the content of the image is known.
-        let may_shrink = has_backups && unused.is_none() && !is_adopted && loss != Loss::Unknown;
+        let may_shrink = has_backups && !is_adopted && loss != Loss::Unknown;
         if let Some(reason) = recovery.request.excess(loss).filter(|_| !may_shrink) {
             return self.abort(recovery, reason).await; // R18
         }
         let attempt = recovery.attempt;
-        if let Some(text) = unused {
-            self.commit_recovery(RecoveryEntry::TimelineEvent { attempt, text }).await?;
-        }
         self.commit_recovery(RecoveryEntry::Chosen { attempt, choice, loss, is_adopted }).await?;
         Ok(Next::Again)
     }

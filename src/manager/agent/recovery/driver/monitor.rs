@@ -202,10 +202,6 @@ impl RecoveryDriver {
         {
             return Ok(());
         }
-        let old_agents = stock::old_agents(&self.cluster.control.state().group, spec, &preview);
-        if let Some(reason) = old_agents {
-            return self.warn(format!("{grounds}; {reason}")).await;
-        }
         if let (Some(seed), Conclusion::Wait) = (&view.seed, view.verdict) {
             let reasons = view.missing.join("; ");
             return self.warn(format!("{grounds}; cannot recover from {seed}: {reasons}")).await;

@@ -5,7 +5,7 @@
 use base::{ErrorChain, limits::scan_time};
 use control::{
     ControlError, NodeRecord, Task,
-    recovery::{Built, REPAIR_VERSION, Recovery, RecoveryEntry},
+    recovery::{Built, Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
 use plan::{DataDir, Fact, Health, Observation, Process};
@@ -210,12 +210,6 @@ impl RecoveryDriver {
         let Some(cause) = cause else { return Ok(Next::Wait) };
         let reason =
             format!("the old data has been replaced, but the cluster is not serving: {cause}");
-        let old_agents = state.group.lacking(REPAIR_VERSION).join(", ");
-        if !old_agents.is_empty() {
-            let text =
-                format!("{reason}. To end this recovery, upgrade the agents on {old_agents}");
-            return self.notify(recovery, text).await.map(|()| Next::Wait);
-        }
         self.commit_recovery(RecoveryEntry::Failed { attempt: recovery.attempt, reason }).await?;
         Ok(Next::Again)
     }

@@ -6,12 +6,12 @@ use std::{
 };
 
 use base::{Clock, SystemClock};
-use host::MemberHealth;
+use host::{MemberHealth, problem::ProblemCode};
 use ops::outcome::{BAD_SPEC, FAILED, NO_AGENT, REFUSED};
 use serde_json::{from_value, json};
 
 use super::{verdict::Verdict, *};
-use crate::overview::tests::{NOW_MS, report};
+use crate::overview::tests::{NOW_MS, add_problem, report};
 
 /// The exit status of `--check` after a change to a healthy cluster, and whether `--wait` returns.
 fn rating(change: impl FnOnce(&mut StatusReport)) -> (u8, bool) {
@@ -36,7 +36,7 @@ fn a_healthy_cluster_is_ok_and_has_performance_data() {
 
 #[test]
 fn warnings_do_not_prolong_a_wait() {
-    assert_eq!(rating(|it| it.warnings.push("low disk space".to_owned())), (1, true));
+    assert_eq!(rating(|it| add_problem(it, ProblemCode::HostWarning, "low disk space")), (1, true));
     assert_eq!(rating(|it| it.converged = false), (1, true));
     let pause = json!({ "since_ms": 1, "reason": "", "text": "paused" });
     assert_eq!(rating(|it| it.paused = from_value(pause).unwrap()), (1, true));
@@ -54,7 +54,7 @@ fn a_degraded_changing_or_lagging_cluster_prolongs_a_wait() {
     });
     assert_eq!(rating(|it| it.drain = from_value(drain).unwrap()), (1, false));
     assert_eq!(rating(|it| it.goal = Some(spec::GoalKind::Restart)), (0, false));
-    assert_eq!(rating(|it| it.notes.push(format!("{}: slow", agent::STATE_IS_BEHIND))), (1, false));
+    assert_eq!(rating(|it| add_problem(it, ProblemCode::AgentBehind, "slow")), (1, false));
 }
 
 #[test]
@@ -102,7 +102,11 @@ fn an_agent_without_the_cluster_is_unknown() {
 fn any_message_fits_one_short_line() {
     for padding in ["", "x"] {
         let mut report = report();
-        report.warnings.push(format!("a|b\nc{padding}{}", "é".repeat(2000)));
+        add_problem(
+            &mut report,
+            ProblemCode::HostWarning,
+            &format!("a|b\nc{padding}{}", "é".repeat(2000)),
+        );
         let line = PluginOutput::of(&report, NOW_MS).line;
         assert!(line.len() < 1024 && line.contains("a b c"), "{line}");
         assert!(line.split_once('|').unwrap().1.starts_with(" healthy_voters="), "{line}");

@@ -32,7 +32,7 @@ pub(super) fn past_election(
     let elapsed = || clock.now().saturating_duration_since(started);
     let Some(mut report) = poll(limit)? else { return Ok(None) };
     let until = limit.min(elapsed() + ELECTION_MAX);
-    while report.agents_lack_quorum()
+    while report.control_quorum_lost
         && report.hosts.iter().filter(|host| host.answers).count() > report.hosts.len() / 2
         && elapsed() + PAUSE < until
     {

@@ -1,5 +1,6 @@
 //! Renders `top` into a buffer, at many sizes and with unusual data.
 
+use host::problem::{AdvisedCommand, Problem, ProblemCode, Remedy};
 use std::fs::File;
 
 use nix::{
@@ -103,8 +104,12 @@ fn every_page_survives_any_size_and_removes_control_characters() {
     let odd = "a\x1b[2J\x07\r\u{9b}31m\u{202e}漢字".repeat(20);
     let mut report = report();
     (report.cluster, report.agent.host) = (odd.clone(), odd.clone());
-    (report.goal, report.notes) = (Some(odd.clone().into()), vec![format!("to do: {odd}")]);
-    report.warnings = vec![odd.clone()];
+    report.goal = Some(odd.clone().into());
+    let codes = [ProblemCode::ChangePending, ProblemCode::HostWarning];
+    agent::fixtures::set_findings(
+        &mut report,
+        codes.map(|it| Problem::of_cluster(it, &odd)).into(),
+    );
     let member = &mut report.members[0];
     (member.name, member.state, member.health) =
         (odd.clone(), odd.clone().into(), odd.clone().into());
@@ -164,8 +169,7 @@ fn a_json_log_line_is_shown_as_text() {
 #[test]
 fn an_advised_command_selects_the_same_cluster_and_is_never_cut() {
     let mut report = report();
-    let advice = serde_json::json!({ "text": "recover", "command": "etcd-manager recover" });
-    report.advice = serde_json::from_value(advice).unwrap();
+    report.set_next(Remedy::run("recover", AdvisedCommand::Recover { lost: Vec::new() }));
     let overview = overview(report, Vec::new(), 0);
     let mut options = StatusView::default();
     options.invocation.context = Some("prod".to_owned());

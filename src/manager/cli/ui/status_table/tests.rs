@@ -70,7 +70,6 @@ fn a_failing_task_is_a_warning_in_every_view_whatever_its_words() {
 fn a_cluster_that_awaits_its_data_advises_finishing_the_migration() {
     let mut report = healthy();
     report.awaits_restore = true;
-    report.notes = vec!["it waits for its data".to_owned()];
     let text = shown(&report);
     let (_, next) = text.split_once("Next:").unwrap();
     assert!(next.contains("`migrate`") && !next.contains("doctor"), "{text}");
@@ -183,7 +182,7 @@ fn hosts_that_answer_or_serve_are_not_treated_as_lost_r21() {
     report.record_answering(&["10.0.34.16".to_owned()]);
     let text = shown(&report);
     assert!(text.contains("10.0.34.15 is cut off") && !text.contains("--lost"), "{text}");
-    report.notes.clear();
+    report.control_quorum_lost = false;
     assert!(shown(&report).contains("10.0.34.16 (n2) answers this machine, but is cut off"));
 
     let mut report = two_hosts_down();

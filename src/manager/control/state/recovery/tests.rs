@@ -119,7 +119,6 @@ fn no_generation_opens_before_its_image_is_verified() {
         clears_alarms: false,
     };
     let imaged = Entry::Recovery(RecoveryEntry::Imaged { attempt, image });
-    assert_eq!(imaged.version(), 12, "an earlier build would open it");
     add(&mut state, imaged).unwrap();
     let open = RecoveryEntry::Open { attempt, lineage };
     assert!(matches!(step(&mut state, open.clone()), Err(Rejected::NotNow(_))));

@@ -1,10 +1,7 @@
 //! The token and the first revision of a rebuilt cluster generation, which no earlier generation or
 //! cluster may have used (R9). Pure.
 
-use control::{
-    ControlState,
-    recovery::{Recovery, STOCK_VERSION},
-};
+use control::{ControlState, recovery::Recovery};
 use lineage::Choice;
 
 /// Minimum increase of the revision, so that clients never see it go back even if acknowledged
@@ -13,8 +10,8 @@ pub(super) const BUMP: u64 = 1_000_000_000;
 /// Revision range reserved per epoch when restoring a backup. It exceeds one generation's revisions
 /// plus the bumps of recoveries from logs.
 const LINEAGE_REVISIONS: u64 = 1000 * BUMP;
-/// Ends the token of a generation to which [`least_revision`] applies. Older agents lack that rule,
-/// and all members must start at one revision, so it is decided once and committed with the choice.
+/// Ends the token of a generation to which [`least_revision`] applies. A recovery that an early
+/// build recorded lacks it, and its remaining members must start at the same revision as the others.
 const ABOVE_SOURCE: &str = "-v14";
 
 /// The `initial-cluster-token` of the generation that `recovery` builds.
@@ -22,10 +19,9 @@ const ABOVE_SOURCE: &str = "-v14";
 /// etcd derives the cluster ID and the member IDs from it. Epochs start again in a new cluster, so
 /// the token also names the cluster and the control group.
 #[must_use]
-pub fn recovery_token(spec_token: &str, state: &ControlState, recovery: &Recovery) -> String {
+pub fn recovery_token(spec_token: &str, recovery: &Recovery) -> String {
     let (cluster, attempt) = (recovery.request.cluster.simple(), recovery.attempt);
-    let rule = if state.group.lacking(STOCK_VERSION).is_empty() { ABOVE_SOURCE } else { "" };
-    format!("{spec_token}-{}-{cluster}-{:x}{rule}", attempt.epoch, attempt.by.as_u128())
+    format!("{spec_token}-{}-{cluster}-{:x}{ABOVE_SOURCE}", attempt.epoch, attempt.by.as_u128())
 }
 
 /// The range of revisions that each epoch reserves.

@@ -143,7 +143,7 @@ async fn check(
         return Err(format!("it is still a host of cluster {cluster}\n{HOW_TO_LEAVE}"));
     }
     let is_settled = |report: &&StatusReport| {
-        !report.agents_lack_quorum() && report.converged && !report.has(&ProblemCode::HostLeaving)
+        !report.control_quorum_lost && report.converged && !report.has(&ProblemCode::HostLeaving)
     };
     let outside_of = cluster.filter(is_settled).and_then(|report| report.uuid.clone());
     let (directory, host) = ((&survey.dir).into(), session.host.clone());
