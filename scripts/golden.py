@@ -5,10 +5,11 @@ Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT SCENARIO...
 
 PROGRAMS holds the release's etcd-manager and etcd-node, and ETCD holds stock etcd 3.4 and its
 etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock, store,
-tokens, endpoints, job, limits, binary, eject, choices, offboard and production; single-host,
-v2-backups, endpoints and job must follow backups, and offboard needs a run of its own. Each adds
-its own files to OUTPUT, and fails if they exist. Everything runs in private namespaces under /srv,
-so the files contain no local paths or names, and no process outlives the script.
+tokens, endpoints, job, limits, binary, eject, choices, offboard, production, v2-entries, deep-txn,
+writers, hosts and stock-hosts; single-host, v2-backups, endpoints and job must follow backups, and
+offboard, hosts and stock-hosts each need a run of their own. Each adds its own files to OUTPUT, and
+fails if they exist. Everything runs in private namespaces under /srv, so the files contain no local
+paths or names, and no process outlives the script.
 """
 
 import json
@@ -79,7 +80,12 @@ def enter(name: str) -> Path:
 def save_with_log(source: Path, target: Path) -> None:
     """Copies a control or member directory without the preallocated space of its log."""
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.tmp"))
-    for segment in (target / "wal").glob("*.wal"):
+    trim_logs(target)
+
+
+def trim_logs(directory: Path) -> None:
+    """Cuts the preallocated space off each log below a directory."""
+    for segment in directory.glob("**/wal/*.wal"):
         used = len(segment.read_bytes().rstrip(b"\0"))
         # Frames are aligned to eight bytes and may end with zeros themselves.
         os.truncate(segment, (used + 71) // 8 * 8)
@@ -257,6 +263,111 @@ def record_store(output: Path) -> None:
     node.wait()
     save_with_log(Path("data/member"), output / "store/member")
     (output / "store/hashkv.json").write_text(hashes)
+
+
+def record_v2_entries(output: Path) -> None:
+    """Records a new member, whose log has its attributes and version as API v2 requests."""
+    enter("v2-entries")
+    node = spawn("/srv/bin/etcd-node", "--name=m0", "--data-dir=data")
+    wait_for("the node serves", lambda: etcdctl("put", "key", "value"))
+    url = "http://127.0.0.1:2379/version"
+    wait_for("the cluster has a version", lambda: '"3.5.0"' in run("curl", "-fsS", url))
+    node.terminate()
+    node.wait()
+    save_with_log(Path("data/member"), output / "v2-entries/member")
+
+
+def field(tag: int, body: bytes) -> bytes:
+    """Encodes a length-delimited protobuf field of less than 16 KiB."""
+    high, low = divmod(len(body), 128)
+    return bytes([tag << 3 | 2, *([low | 128, high] if high else [low])]) + body
+
+
+def record_deep_txn(output: Path) -> None:
+    """Records a member that has exited on a committed transaction, which it cannot decode."""
+    enter("deep-txn")
+    node = spawn("/srv/bin/etcd-node", "--name=m0", "--data-dir=data")
+    wait_for("the node serves", lambda: etcdctl("put", "key", "value"))
+    txn = field(2, field(2, field(1, b"depth/49")))
+    for _ in range(49):
+        txn = field(2, field(4, txn))
+    Path("request").write_bytes(len(txn).to_bytes(5, "big") + txn)
+    grpc = ("--http2-prior-knowledge", "-HContent-Type:application/grpc", "--data-binary")
+    run("curl", *grpc, "@request", "127.0.0.1:2379/etcdserverpb.KV/Txn", expect=range(100))
+    if node.wait(30) != 1:
+        raise RuntimeError("the node did not fail")
+    save_with_log(Path("data/member"), output / "deep-txn/member")
+
+
+def record_writers(output: Path) -> None:
+    """Records pairs of writers without job records: of one cluster, and of two with equal IDs."""
+    enter("writers")
+    url = "http://127.0.0.1:2380"
+    flags = (f"--initial-advertise-peer-urls={url}", f"--initial-cluster=m0={url}", "--name=m0")
+
+    @contextmanager
+    def new_cluster(directory: str) -> Iterator[None]:
+        command = ("/srv/bin/etcd-node", *flags, "--initial-cluster-token=it")
+        node = spawn(*command, f"--data-dir={directory}")
+        wait_for("the node serves", lambda: etcdctl("get", "key", "--write-out=json"))
+        yield
+        node.terminate()
+        node.wait()
+
+    def back_up(to: str, state: str) -> None:
+        source = ("--endpoints=http://127.0.0.1:2379", "--cluster")
+        run(MANAGER, "backup", "create", *source, f"--to={to}", f"--state-dir={state}")
+
+    with new_cluster("first"):
+        for key in "abc":
+            etcdctl("put", f"/app/{key}", f"old-{key}")
+        back_up("one-cluster", "1")
+        etcdctl("put", "x", "1")
+        back_up("one-cluster", "2")
+        back_up("two-clusters", "1")
+    with new_cluster("second"):
+        for number in range(1, 61):
+            etcdctl("put", f"k{number}", "x")
+        etcdctl("compaction", "--physical", "61")
+        back_up("two-clusters", "2")
+    for name in ("one-cluster", "two-clusters"):
+        shutil.copytree(name, output / "backups" / name, ignore=NOT_RECORDED)
+
+
+def record_hosts(output: Path, name: str, *, is_stock: bool) -> None:
+    """Records all files of three hosts on loopback and of their workstation, after a full stop."""
+    directory, hosts = enter("hosts"), [f"127.0.0.{number}" for number in (15, 16, 17)]
+    # The certificates last as long as their CA.
+    tls = f'[tls]\nmode = "managed"\ndir = "{directory}/pki"\nrenew = true\nlifetime = "3650d"\n'
+    spec = f'[cluster]\nname = "shop"\ndir = "{directory}/data"\n'
+    spec += '[defaults]\nbinary = "/srv/bin/etcd"\n' if is_stock else tls
+    for number, host in enumerate(hosts, 1):
+        spec += f'[[node]]\nname = "n{number}"\nhost = "{host}"\n'
+        config = f'[agent]\nhost = "{host}"\nstate-dir = "{directory}/agent{number}"\n'
+        config += '[allow]\nbinaries = "/srv/bin"\n' if is_stock else '[tls]\ndir = "pki"\n'
+        Path(f"agent{number}.toml").write_text(config)
+    Path("cluster.toml").write_text(spec)
+    connection, client = ["--agent", f"{hosts[0]}:2378"], [f"--endpoints={hosts[0]}:2379"]
+    if not is_stock:
+        run(MANAGER, "pki", "init", "--file", "cluster.toml")
+        for holder, kind in (("admin", "operator"), ("app", "client"), ("viewer", "reader")):
+            run(MANAGER, "pki", "issue", holder, "--for", kind, "--days", "3650")
+        for option, file in (("cacert", "ca"), ("cert", "client"), ("key", "client-key")):
+            connection += [f"--{option}", f"pki/people/admin/{file}.pem"]
+            client += [f"--{option}", f"pki/people/app/{file}.pem"]
+    for number in (1, 2, 3):
+        spawn(MANAGER, "agent", "--config", f"agent{number}.toml")
+        wait_for(f"agent {number} runs", Path(f"agent{number}/agent.sock").exists)
+    run(MANAGER, "apply", "cluster.toml", *connection)
+    etcdctl(*client, "put", "small", "kept")
+    etcdctl(*client, "put", "large", "x" * 9000)
+    Path("status.json").write_text(run(MANAGER, "status", "--output=json", *connection))
+    for number in (1, 2, 3):
+        run(MANAGER, "agent", "--stop", "--config", f"agent{number}.toml")
+    trim_logs(directory)
+    excluded = (f"--exclude={pattern}" for pattern in ("*.tmp", "*.log", "*.sock"))
+    with (output / f"{name}.tar.gz").open("xb") as archive:
+        subprocess.run(["tar", "-cz", *excluded, "-C", ROOT, "hosts"], stdout=archive, check=True)
 
 
 def record_tokens(output: Path) -> None:
@@ -787,7 +898,7 @@ def record_production(output: Path) -> None:
         shutil.copy(file, target / "off-host" / kit.parent.name)
 
 
-SCENARIOS = {
+SCENARIOS: dict[str, Callable[[Path], None]] = {
     "backups": record_backups,
     "single-host": record_single_host,
     "split": record_split,
@@ -804,6 +915,11 @@ SCENARIOS = {
     "choices": record_choices,
     "offboard": record_offboard,
     "production": record_production,
+    "v2-entries": record_v2_entries,
+    "deep-txn": record_deep_txn,
+    "writers": record_writers,
+    "hosts": partial(record_hosts, name="hosts", is_stock=False),
+    "stock-hosts": partial(record_hosts, name="stock-hosts", is_stock=True),
 }
 
 

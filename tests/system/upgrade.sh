@@ -1,5 +1,5 @@
 #!/bin/bash
-# Tests an upgrade from a released package. Those up to 5c026af owned the files named `etcd`.
+# Tests an upgrade from a released package.
 #
 # Usage, as root: upgrade.sh ROOT OLD NEW
 #

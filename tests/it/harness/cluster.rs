@@ -20,8 +20,7 @@ use super::{
     lossy::LossyDisk,
     oracle::{self, Kind},
     ports::Port,
-    reference,
-    release::Release,
+    reference, release,
     safety::ensure_safety,
     wait,
 };
@@ -36,8 +35,8 @@ pub(crate) struct Node {
     pub(crate) name: String,
     /// The server implementation.
     pub(crate) kind: Kind,
-    /// If set, the next start runs this release's `etcd-node`.
-    pub(crate) release: Option<Release>,
+    /// Whether the next start runs the previous release's `etcd-node`.
+    pub(crate) is_released: bool,
     client: Port,
     peer: Port,
     root: PathBuf,
@@ -95,9 +94,10 @@ impl Node {
     /// Starts the process with these environment variables.
     pub(crate) fn start_in(&mut self, environment: &[(String, String)]) -> Result<()> {
         let log = self.root.join(format!("{}.log", self.name));
-        let program = match self.release {
-            Some(release) => release.program("etcd-node")?,
-            None => oracle::server(self.kind)?,
+        let program = if self.is_released {
+            release::program("etcd-node")?
+        } else {
+            oracle::server(self.kind)?
         };
         let arguments = reference::adapt(self.kind, &self.arguments);
         self.process = Some(Process::start(&program, &arguments, environment, &log)?);
@@ -240,7 +240,17 @@ impl Cluster {
             "--initial-cluster-token=it".to_owned(),
         ];
         arguments.extend(self.extra.iter().cloned());
-        Node { name, kind, release: None, client, peer, root, arguments, disk: None, process: None }
+        Node {
+            name,
+            kind,
+            is_released: false,
+            client,
+            peer,
+            root,
+            arguments,
+            disk: None,
+            process: None,
+        }
     }
 
     /// Starts `count` nodes of one kind, and waits until all are ready.

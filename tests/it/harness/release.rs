@@ -1,4 +1,5 @@
-//! The released versions of this project, whose programs `scripts/fetch/released` caches.
+//! The programs of the previous release, which `scripts/fetch/released` caches, and the files that
+//! earlier builds have stored.
 
 use std::path::{Path, PathBuf};
 
@@ -6,72 +7,33 @@ use anyhow::Result;
 
 use super::{choices, panics, skip, soak};
 
-/// A build whose stored data must open. Only the programs of [`Release::Latest`] must work beside today's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Release {
-    /// Commit 23db566: control entries up to version 3, and nodes without users or leases.
-    Oldest,
-    /// Commit e3bad29: control entries up to version 11, recovery, backups and deltas.
-    Second,
-    /// Commit 5c026af: control entries up to version 14, backup format 3, TLS, tokens and contexts.
-    Third,
-    /// Commit a4f8a3e: control entries up to version 17, store format 2, rebuild kits and audit logs.
-    Fourth,
-    /// Commit 70d7c81: control entries up to version 18, numbered rebuild kits, saved tokens and
-    /// backups by endpoints.
-    Fifth,
-    /// Commit c9e29d8: control entries up to version 19, job records, included files and stored
-    /// binaries.
-    Sixth,
-    /// Commit f80feda: control entries up to version 20.
-    /// A test that needs a release to lack a feature must not use this name, which moves on.
-    Latest,
+/// The commits of the releases from 1.0.0 on. Only the last one's programs must work beside today's.
+const STABLE: [&str; 4] = ["a4f8a3e", "70d7c81", "c9e29d8", "f80feda"];
+const LATEST: &str = STABLE[STABLE.len() - 1];
+
+/// Returns the path of the previous release's `etcd-manager` or `etcd-node`.
+///
+/// # Errors
+/// The release is not cached, which skips the test outside CI.
+pub(crate) fn program(name: &str) -> Result<PathBuf> {
+    let cache = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/released");
+    let path = cache.join(LATEST).join(name);
+    if !path.exists() {
+        return Err(skip::unavailable(format!(
+            "release {LATEST} is not cached: run scripts/fetch/released with --build or RELEASED_DIR"
+        )));
+    }
+    panics::declare_for_release();
+    choices::allow_only_released_keys();
+    Ok(path)
 }
 
-impl Release {
-    const ALL: [Self; 7] = [
-        Self::Oldest,
-        Self::Second,
-        Self::Third,
-        Self::Fourth,
-        Self::Fifth,
-        Self::Sixth,
-        Self::Latest,
-    ];
+/// The commit of the previous release. In a soak, that of every release from 1.0.0 on.
+pub(crate) fn stable() -> impl Iterator<Item = &'static str> {
+    STABLE.into_iter().filter(|it| soak::is_soak() || *it == LATEST)
+}
 
-    pub(crate) const fn commit(self) -> &'static str {
-        match self {
-            Self::Oldest => "23db566",
-            Self::Second => "e3bad29",
-            Self::Third => "5c026af",
-            Self::Fourth => "a4f8a3e",
-            Self::Fifth => "70d7c81",
-            Self::Sixth => "c9e29d8",
-            Self::Latest => "f80feda",
-        }
-    }
-
-    /// Returns the path of the release's `etcd-manager` or `etcd-node`.
-    ///
-    /// # Errors
-    /// The release is not cached, which skips the test outside CI.
-    pub(crate) fn program(self, name: &str) -> Result<PathBuf> {
-        let commit = self.commit();
-        let cache = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/released");
-        let path = cache.join(commit).join(name);
-        if !path.exists() {
-            return Err(skip::unavailable(format!(
-                "release {commit} is not cached: run scripts/fetch/released with --build or RELEASED_DIR"
-            )));
-        }
-        panics::declare_for_release();
-        choices::allow_only_released_keys();
-        Ok(path)
-    }
-
-    /// The latest release in the suite. In a soak, every release from 1.0.0 on.
-    pub(crate) fn stable() -> impl Iterator<Item = Self> {
-        let oldest = if soak::is_soak() { Self::Fourth } else { Self::Latest };
-        Self::ALL.into_iter().filter(move |it| *it >= oldest)
-    }
+/// A file or directory that the build of this commit has stored.
+pub(crate) fn golden(commit: &str, path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/testdata").join(commit).join(path)
 }

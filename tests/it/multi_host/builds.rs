@@ -11,14 +11,11 @@ use serde_json::Value;
 use super::{SOON, agent, flags, pids};
 use crate::harness::{
     hosts::{Build, Hosts},
-    netns, phrases,
-    release::Release,
-    wait,
+    netns, phrases, wait,
 };
 
 /// Maximum restarts of the leader agent before the wanted one leads.
 const ELECTIONS_MAX: u32 = 12;
-const RELEASED: Build = Build::Released(Release::Latest);
 
 /// Checks that no node was restarted since `before`.
 fn ran_on(hosts: &Hosts, status: &Value, before: &[Value]) -> Result<()> {
@@ -78,7 +75,7 @@ fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
 
 /// Checks every command through an agent of either build, with a CLI of either build.
 fn everything_works(hosts: &Hosts, (earlier, this): (u8, u8), count: u32) -> Result<()> {
-    for (build, number) in [(RELEASED, this), (Build::This, earlier)] {
+    for (build, number) in [(Build::Released, this), (Build::This, earlier)] {
         let via = agent(number);
         let out = ok(hosts, build, &["status", "--output", "json", "--agent", &via])?;
         let status: Value = serde_json::from_str(&out)?;
@@ -103,7 +100,9 @@ fn everything_works(hosts: &Hosts, (earlier, this): (u8, u8), count: u32) -> Res
         }
         ok(hosts, build, &["resume", "--agent", &via])?;
     }
-    for (build, number, count) in [(Build::This, earlier, count), (RELEASED, this, count + 1)] {
+    for (build, number, count) in
+        [(Build::This, earlier, count), (Build::Released, this, count + 1)]
+    {
         hosts.write_spec(&flags(count))?;
         let arguments = ["apply", "cluster.toml", "--timeout", "90s", "--agent", &agent(number)];
         // The spec may drop the backups of an earlier check.
@@ -128,7 +127,7 @@ fn reported(hosts: &Hosts, number: u8) -> Result<Option<String>> {
 
 #[test]
 fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 1, &flags(5000))?;
+    let mut hosts = Hosts::of_release(3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     // The leader agent runs the release.
@@ -146,10 +145,10 @@ fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()>
     backups_and_defragmentation_work(&hosts, (leader, first))?;
     hosts.numbers.push(18);
     hosts.write_spec(&flags(6101))?;
-    ok(&hosts, RELEASED, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
+    ok(&hosts, Build::Released, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
     hosts.await_converged(first)?;
     // A downgrade works as long as the log holds nothing that the release does not understand.
-    exchange(&mut hosts, first, RELEASED)?;
+    exchange(&mut hosts, first, Build::Released)?;
     finish_upgrade(&mut hosts, first)?;
     hosts.write_spec(&flags(7000))?;
     // The agents may not have elected a leader yet.
@@ -175,7 +174,7 @@ fn finish_upgrade(hosts: &mut Hosts, first: u8) -> Result<()> {
 /// R13: an agent is not sent an entry that it cannot read, and exits if it finds one.
 #[test]
 fn a_new_feature_waits_for_the_last_agent_and_then_prevents_a_downgrade() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &flags(5000))?;
+    let mut hosts = Hosts::of_release(3, 0, &flags(5000))?;
     hosts.apply()?;
     let leader = hosts.leader()?;
     let first = *hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
@@ -195,7 +194,7 @@ fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
     let apply = || hosts.succeed(&["apply", "--yes", "--timeout", "90s"]);
     wait::until_blocking(SOON, "the new key is applied", apply)?;
     let before = pids(&hosts.await_converged(first)?);
-    let (code, output) = hosts.exchange_in_vain(first, RELEASED)?;
+    let (code, output) = hosts.exchange_in_vain(first, Build::Released)?;
     ensure!(code == 8 && output.contains(phrases::agent::LOG_TOO_NEW), "{code} {output}");
     let other = if first == 15 { 16 } else { 15 };
     ensure!(hosts.is_dead(first), "the process exited");

@@ -1,5 +1,4 @@
-//! Recovery of stock etcd from a lost quorum: the result, the guard, rolled-back disks and older
-//! agents.
+//! Recovery of stock etcd from a lost quorum: the result, the guard and rolled-back disks.
 
 use std::{
     fs,
@@ -19,9 +18,8 @@ use super::{
 };
 use crate::harness::{
     ctl::Said,
-    hosts::{Build, Hosts, Profile, joined},
+    hosts::{Hosts, Profile, joined},
     oracle::{self, Kind, Version},
-    release::Release,
     safety::ensure_safety,
     wait,
 };
@@ -387,40 +385,4 @@ fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> 
     let now = hosts.await_converged(15)?;
     assert_ne!(now["members"][2]["id"], before["members"][2]["id"], "{now:#}");
     check_kept(&hosts, 17, KEYS).map(drop)
-}
-
-/// The members were started by agents that kept no record for them, and the quorum is lost before
-/// the upgrade.
-#[test]
-fn soak_stock_members_without_a_record_are_recovered_after_an_upgrade() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Second, 3, 0, ASK)?;
-    hosts.install_on_workstation(Build::Released(Release::Second))?;
-    hosts.use_binary(oracle::tool(Version::V35, "etcd")?);
-    hosts.write_spec(ASK)?;
-    for number in [15, 16, 17] {
-        hosts.exchange(number, Build::Released(Release::Second))?;
-    }
-    // That build's `apply` has no `--yes`, which `Hosts::apply` would pass.
-    let apply = ["apply", "cluster.toml", "--timeout", "90s"];
-    let applied = hosts.run_at(15, &apply)?;
-    ensure!(applied.code == 0, "{applied:?}");
-    let revision = put(&hosts, 15, 0..KEYS)?;
-    let before = hosts.await_converged(15)?;
-    lose_disks(&hosts, &[16, 17])?;
-    for number in [15, 16, 17] {
-        hosts.end_agent(number)?;
-        hosts.install(number, Build::This)?;
-    }
-    [15, 16, 17].into_iter().try_for_each(|number| hosts.start_agent(number))?;
-    hosts.install_on_workstation(Build::This)?;
-    let from = agent(15);
-    let recover = [&ANY_LOSS[..], &["--agent", &from]].concat();
-    await_plan(&hosts)?;
-    let said = wait::until_blocking(SOON, "the restarted agents have a leader", || {
-        let said = hosts.run(&recover)?;
-        ensure!(said.code != 9, "{said:?}");
-        Ok(said)
-    })?;
-    ensure!(said.code == 0, "{said:?}");
-    check_recovered(&hosts, &before, revision)
 }

@@ -1,7 +1,7 @@
 //! The leader agent is replaced by another build during each kind of change. The change completes
 //! normally.
 //!
-//! Not the production profile: the oldest releases have no `init`.
+//! Not the production profile: the test replaces the whole spec.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,7 @@ use super::{SOON, agent, flags};
 use crate::harness::{
     documents,
     hosts::{Build, Hosts, joined},
-    note,
-    release::Release,
-    wait,
+    note, wait,
 };
 
 /// Edits the test's settings, and returns the command to run.
@@ -68,12 +66,12 @@ fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
 }
 
 #[test]
-fn every_kind_of_change_survives_an_upgrade_of_the_leader_agent() -> Result<()> {
-    let released = Build::Released(Release::Latest);
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 1, &flags(5000))?;
+fn soak_every_kind_of_change_survives_an_upgrade_of_the_leader_agent() -> Result<()> {
+    let mut hosts = Hosts::of_release(3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
-    let mut builds: BTreeMap<u8, Build> = [15, 16, 17, 18].map(|number| (number, released)).into();
+    let mut builds: BTreeMap<u8, Build> =
+        [15, 16, 17, 18].map(|number| (number, Build::Released)).into();
     let first = hosts.numbers.iter().find(|it| hosts.leader().ok() != Some(**it)).copied();
     let first = first.context("a follower")?;
     hosts.exchange(first, Build::This)?;
@@ -95,8 +93,8 @@ fn every_kind_of_change_survives_an_upgrade_of_the_leader_agent() -> Result<()> 
             Ok::<_, anyhow::Error>(())
         })?;
         let build = match builds[&leader] {
-            Build::Released(_) => Build::This,
-            Build::This => released,
+            Build::Released => Build::This,
+            Build::This => Build::Released,
         };
         hosts.exchange(leader, build).with_context(|| format!("{what}: {leader} to {build:?}"))?;
         builds.insert(leader, build);

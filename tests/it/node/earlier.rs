@@ -7,7 +7,6 @@ use crate::{
         cluster::{Cluster, READY},
         ctl,
         oracle::{Kind, Version},
-        release::Release,
         wait,
     },
     node::lease::{grant, put, renew, time_to_live},
@@ -16,7 +15,7 @@ use crate::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_leases_work_with_the_latest_release_whichever_member_leads() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &[])?;
-    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].is_released = true;
     for node in &mut cluster.nodes {
         node.start()?;
     }

@@ -9,8 +9,7 @@ use crate::{
         child::Process,
         note,
         oracle::{self, Version},
-        release::Release,
-        skip, soak,
+        release, skip, soak,
     },
     packaging::manual::blocks,
 };
@@ -76,12 +75,12 @@ fn soak_join_works_from_a_private_directory_without_chkconfig() -> Result<()> {
 
 #[test]
 fn soak_a_downgrade_works_until_a_new_key_is_applied_and_is_then_refused() -> Result<()> {
-    scenario("downgrade", &Release::Latest.program("etcd-manager")?.to_string_lossy())
+    scenario("downgrade", &release::program("etcd-manager")?.to_string_lossy())
 }
 
 #[test]
 fn soak_a_host_returns_to_the_latest_release_over_ssh() -> Result<()> {
-    scenario("roll_back", &Release::Latest.program("etcd-manager")?.to_string_lossy())
+    scenario("roll_back", &release::program("etcd-manager")?.to_string_lossy())
 }
 
 #[test]

@@ -17,16 +17,15 @@ use crate::{
         http,
         manager::Managed,
         oracle::Version,
-        release::Release,
+        release,
         safety::{ensure_safety, ensure_safety_eq},
-        wait,
+        soak, wait,
     },
     node::lease,
 };
 
 const SOON: Duration = Duration::from_secs(60);
 const KEY: [&str; 2] = ["--offline-key", "backup.key"];
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata");
 
 /// The keys of the golden backup (revision 6) and after each revision of its deltas.
 const GOLDEN_STATES: [(i64, &str); 6] = [
@@ -38,8 +37,9 @@ const GOLDEN_STATES: [(i64, &str); 6] = [
     (11, "config/colour=blue orders/2=paid orders/3=open sessions/ann=here sessions/bob=here"),
 ];
 
-fn with_backups() -> impl Iterator<Item = Release> {
-    Release::stable().chain([Release::Second, Release::Third])
+/// The suite restores the oldest and the newest backups, and a soak all of them.
+fn with_backups() -> impl Iterator<Item = &'static str> {
+    release::stable().chain(["e3bad29"]).chain(soak::is_soak().then_some("5c026af"))
 }
 
 /// Returns the live keys of a snapshot file as `key=value` words.
@@ -90,17 +90,17 @@ fn list(managed: &Managed, options: &[&str]) -> Result<Vec<Value>> {
 }
 
 /// Copies a golden backup directory to `golden`, and its key to `backup.key`.
-fn copy_golden(managed: &Managed, release: Release, directory: &str) -> Result<()> {
-    let backups = Path::new(GOLDEN).join(release.commit()).join("backups");
+fn copy_golden(managed: &Managed, commit: &str, directory: &str) -> Result<()> {
+    let backups = release::golden(commit, "backups");
     copy_dir(&backups.join(directory), &managed.root().join("golden"))?;
     let key = fs::read(backups.join("backup.key"))?;
     Ok(disk::replace(&RealDisk, &managed.root().join("backup.key"), &key)?)
 }
 
 /// Exports each revision of a golden backup directory, then restores it into a new cluster.
-fn restore_golden(release: Release, directory: &str, key_options: &[&str]) -> Result<()> {
+fn restore_golden(commit: &str, directory: &str, key_options: &[&str]) -> Result<()> {
     let managed = Managed::new(1, "[auth]\nuser = \"root\"\npassword-file = \"password\"\n")?;
-    copy_golden(&managed, release, directory)?;
+    copy_golden(&managed, commit, directory)?;
     disk::replace(&RealDisk, &managed.root().join("password"), b"root-password")?;
 
     let listed = list(&managed, &["--from", "golden"])?;
@@ -134,28 +134,25 @@ fn restore_golden(release: Release, directory: &str, key_options: &[&str]) -> Re
 
 #[test]
 fn the_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    with_backups()
-        .try_for_each(|release| restore_golden(release, "plain", &[]).context(release.commit()))
+    with_backups().try_for_each(|commit| restore_golden(commit, "plain", &[]).context(commit))
 }
 
 #[test]
 fn the_encrypted_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    with_backups().try_for_each(|release| {
-        restore_golden(release, "encrypted", &KEY).context(release.commit())
-    })
+    with_backups().try_for_each(|commit| restore_golden(commit, "encrypted", &KEY).context(commit))
 }
 
 #[test]
 fn golden_backups_restore_their_v2_keys() -> Result<()> {
-    Release::stable()
-        .chain([Release::Third])
-        .try_for_each(|release| restore_v2_keys(release).context(release.commit()))
+    release::stable()
+        .chain(["5c026af"])
+        .try_for_each(|commit| restore_v2_keys(commit).context(commit))
 }
 
-fn restore_v2_keys(release: Release) -> Result<()> {
+fn restore_v2_keys(commit: &str) -> Result<()> {
     for (directory, key) in [("v2-stock", &[][..]), ("v2-encrypted", &KEY)] {
         let managed = Managed::new(1, "[defaults.flags]\nenable-v2 = true\n")?;
-        copy_golden(&managed, release, directory)?;
+        copy_golden(&managed, commit, directory)?;
         managed.ended(&[&["restore", "--confirm", "it", "--from", "golden"], key].concat(), 0)?;
         ensure_safety_eq!(keys_of(&managed, &[])?, "v3=value", "{directory}");
         for (key, expected) in [
@@ -185,9 +182,8 @@ fn await_recorded(managed: &Managed, revision: i64) -> Result<()> {
 
 /// After the upgrade, today's agent extends the same chain of deltas, and either version reads it.
 #[tokio::test]
-async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_upgrade() -> Result<()>
-{
-    let released = Release::Latest.program("etcd-manager")?;
+async fn soak_backups_of_a_running_release_restore_before_and_after_its_upgrade() -> Result<()> {
+    let released = release::program("etcd-manager")?;
     let managed = Managed::new(1, "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n")?;
     let run_released = |arguments: &[&str]| {
         let output = managed.run_program(&released, arguments, &[])?;

@@ -1,29 +1,47 @@
-//! A build before the previous release is refused while it runs, and its data opens after a full stop.
+//! The files of whole hosts of an earlier build open after a full stop. The scenarios are in
+//! `full_stop.sh`.
 
-use anyhow::{Result, ensure};
+use std::{path::Path, process::Command};
+
+use anyhow::{Context, Result, ensure};
 
 use crate::harness::{
-    ctl, manager::Managed, oracle::Version, release::Release, safety::ensure_safety_eq,
+    logs,
+    oracle::{self, Version},
+    panics, release,
+    safety::ensure_safety,
+    skip,
 };
 
-#[test]
-fn an_agent_before_the_previous_release_is_refused_and_its_data_opens_after_a_stop() -> Result<()> {
-    let old = Release::Sixth.program("etcd-manager")?;
-    let managed = Managed::new(1, "")?;
-    let run_old = |arguments: &[&str]| {
-        let output = managed.run_program(&old, arguments, &[])?;
-        ensure!(output.code == 0, "{arguments:?}: {output:?}");
-        Ok(())
-    };
-    let etcdctl = |arguments: &[&str]| ctl::ok(Version::V35, &managed.endpoints(), arguments);
-    run_old(&["apply"])?;
-    etcdctl(&["put", "key", "kept"])?;
-    let refused = managed.run(&["apply"]);
-    run_old(&["stop", "--with-agent"])?;
-    let refused = refused?;
-    ensure!(refused.code == 5 && refused.err.contains("1.2.0"), "{refused:?}");
+/// The script's exit status for a safety violation.
+const VIOLATION: i32 = 100;
 
-    managed.ended(&["apply"], 0)?;
-    ensure_safety_eq!(etcdctl(&["get", "key"])?, "key\nkept\n");
+#[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
+fn run(scenario: &str, archive: &Path) -> Result<()> {
+    skip::unless_root()?;
+    let (manager, etcd) = (oracle::manager(), oracle::tool(Version::V34, "etcd")?);
+    let work = tempfile::tempdir()?;
+    let output = Command::new("unshare")
+        .args(["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "bash"])
+        .args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/released/full_stop.sh"), scenario])
+        .args([archive, work.path()])
+        .args([&manager, &etcd].into_iter().filter_map(|program| program.parent()))
+        .output()
+        .context("run unshare")?;
+    logs::collect_all(work.path());
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    panics::check_output(scenario, &printed);
+    ensure_safety!(output.status.code() != Some(VIOLATION), "{printed}");
+    ensure!(output.status.success(), "{printed}");
     Ok(())
+}
+
+#[test]
+fn hosts_of_an_earlier_build_keep_their_data_and_get_new_certificates() -> Result<()> {
+    run("secured", &release::golden("5c026af", "hosts.tar.gz"))
+}
+
+#[test]
+fn soak_stock_members_without_a_record_are_recovered_after_an_upgrade() -> Result<()> {
+    run("lost_quorum", &release::golden("e3bad29", "stock-hosts.tar.gz"))
 }

@@ -11,7 +11,7 @@ use crate::{
         hosts::{Hosts, OPERATOR, joined},
         http,
         oracle::{self, Kind},
-        release::Release,
+        release,
     },
     node::restore::run,
 };
@@ -139,7 +139,7 @@ fn every_released_command_and_option_is_still_accepted() -> Result<()> {
     for (name, current, least) in
         [("etcd-manager", oracle::manager(), 500), ("etcd-node", oracle::server(Kind::Ours)?, 50)]
     {
-        let count = compare_help(&Release::Latest.program(name)?, &current, &[])?;
+        let count = compare_help(&release::program(name)?, &current, &[])?;
         ensure!(count > least, "only {count} options of {name} were compared");
     }
     Ok(())

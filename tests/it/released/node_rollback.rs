@@ -8,15 +8,15 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Version},
-    release::Release,
+    release,
 };
 
 #[test]
-fn a_restore_works_with_the_latest_release_of_the_node() -> Result<()> {
+fn soak_a_restore_works_with_the_latest_release_of_the_node() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let manager = managed.root().join("etcd-manager");
     fs::copy(oracle::manager(), &manager)?;
-    fs::copy(Release::Latest.program("etcd-node")?, managed.root().join("etcd-node"))?;
+    fs::copy(release::program("etcd-node")?, managed.root().join("etcd-node"))?;
     let run = |arguments: &[&str]| {
         let output = managed.run_program(&manager, arguments, &[])?;
         ensure!(output.code == 0, "{arguments:?}: {output:?}");

@@ -20,7 +20,6 @@ use crate::{
         hosts::{Build, Hosts, OPERATOR, Profile, joined},
         note,
         oracle::Kind,
-        release::Release,
         safety::{self, ensure_safety, ensure_safety_eq},
         soak, wait,
     },
@@ -290,7 +289,7 @@ fn restore(hosts: &Hosts, point: &Point) -> Result<()> {
 }
 
 fn upgrade_and_return(server: Kind, off_host: &Path) -> Result<()> {
-    let released = Build::Released(Release::Latest);
+    let released = Build::Released;
     let move_to = |hosts: &mut Hosts, build| move_cluster(hosts, build, released, server);
     let off_host = &off_host.display().to_string();
     let mut hosts = released_cluster(released, server, off_host)?;

@@ -20,7 +20,7 @@ use crate::harness::{
     oracle::{self, Kind},
     phrases,
     ports::Port,
-    release::Release,
+    release,
     safety::{ensure_safety, ensure_safety_eq},
     skip,
     store_servers::SeaweedFs,
@@ -410,7 +410,7 @@ fn soak_an_unprivileged_user_backs_up_every_version_to_s3_and_undoes_a_deletion(
 /// A timer's state directory and backups outlive an upgrade and its rollback.
 #[tokio::test]
 async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build() -> Result<()> {
-    let released = Release::Fifth.program("etcd-manager")?;
+    let released = release::program("etcd-manager")?;
     let cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
     let mut shell = Shell::new(&cluster)?;
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/70d7c81/backups");
@@ -429,7 +429,7 @@ async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build()
     // The golden backups are of another cluster, which only their writer would notice.
     let mut last = shell.json(1, &format!("etcd-manager {create}"))?;
     ensure!(last["starts_epoch"] == true, "{last}");
-    shell.run(0, r#""$RELEASED" backup verify --from endpoints --key-file backup.key"#)?;
+    shell.run(0, r#""$RELEASED" backup verify --from endpoints --offline-key backup.key"#)?;
     for program in [r#""$RELEASED""#, "etcd-manager"] {
         let next = shell.json(0, &format!("{program} {create}"))?;
         ensure!(next["pruned"] == json!([last["id"]]), "{program}: {next}");
@@ -442,7 +442,7 @@ async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build()
 /// A job's included files, its accepted loss and its ownership outlive an upgrade and its rollback.
 #[tokio::test]
 async fn a_golden_job_is_exported_and_continued_by_either_build() -> Result<()> {
-    let released = Release::Latest.program("etcd-manager")?;
+    let released = release::program("etcd-manager")?;
     let cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
     let mut shell = Shell::new(&cluster)?;
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata/c9e29d8/backups");

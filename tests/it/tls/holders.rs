@@ -19,11 +19,10 @@ use wire::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::Reques
 use crate::harness::{
     api::Api,
     ctl::Said,
-    hosts::{Build, Hosts, OPERATOR, Profile, copy_dir, joined},
+    hosts::{Hosts, OPERATOR, Profile, copy_dir, joined},
     http,
     oracle::Kind,
     phrases::access,
-    release::Release,
     safety::ensure_safety,
     wait,
 };
@@ -261,16 +260,4 @@ fn a_cluster_of_etcd_node_knows_its_certificates() -> Result<()> {
 #[test]
 fn soak_a_cluster_of_stock_etcd_knows_its_certificates() -> Result<()> {
     knows_its_certificates(Kind::Real35)
-}
-
-#[test]
-fn soak_certificates_from_before_the_registry_are_registered_after_an_upgrade() -> Result<()> {
-    let build = Build::Released(Release::Third);
-    let mut hosts = Hosts::new(Profile { build, ..Profile::of(Kind::Ours) })?;
-    hosts.install_on_workstation(Build::This)?;
-    [15, 16, 17].into_iter().try_for_each(|number| hosts.exchange(number, Build::This))?;
-    wait::until_blocking(SOON, "`pki issue` registers the release's certificates", || {
-        exits(&hosts, "pki issue bob --for operator", 0)?;
-        metric(&hosts, "client_certificate_expiry_seconds{holder=\"app\"").map(drop)
-    })
 }

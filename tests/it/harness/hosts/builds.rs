@@ -15,7 +15,7 @@ use super::{AgentsHave, Hosts, OPERATOR, joined, production::stock_dir};
 use crate::harness::{
     ctl::Said,
     oracle::{self, Kind},
-    release::Release,
+    release,
 };
 
 /// The directory of each host's programs in the production profile.
@@ -24,8 +24,8 @@ pub(super) const PROGRAMS: &str = "/usr/local/bin";
 /// A build of the programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
-    /// The programs of a release.
-    Released(Release),
+    /// The programs of the previous release.
+    Released,
     /// The one under test.
     This,
 }
@@ -37,27 +37,25 @@ impl Build {
     /// The release is not cached.
     fn programs(self) -> Result<[PathBuf; 2]> {
         Ok(match self {
-            Self::Released(release) => {
-                [release.program("etcd-manager")?, release.program("etcd-node")?]
-            }
+            Self::Released => [release::program("etcd-manager")?, release::program("etcd-node")?],
             Self::This => [oracle::manager(), oracle::server(Kind::Ours)?],
         })
     }
 }
 
 impl Hosts {
-    /// The same as [`Hosts::with_spare`], with every agent running a release.
+    /// The same as [`Hosts::with_spare`], with every agent running the previous release.
     ///
     /// # Errors
     /// As [`Hosts::plaintext`].
-    pub(crate) fn of_release(release: Release, count: u8, spare: u8, extra: &str) -> Result<Self> {
+    pub(crate) fn of_release(count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.agents_have = AgentsHave::OwnPrograms;
         // Finding the release's programs keeps the keys that it lacks out of the spec.
-        Build::Released(release).programs()?;
+        Build::Released.programs()?;
         hosts.write_spec(extra)?;
         for number in hosts.all.clone() {
-            hosts.install(number, Build::Released(release))?;
+            hosts.install(number, Build::Released)?;
             hosts.start_agent(number)?;
         }
         Ok(hosts)

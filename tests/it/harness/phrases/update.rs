@@ -15,7 +15,6 @@ pub(crate) const HASHES_COMPARED: &str = "hashes at revision";
 pub(crate) const HASH_UNCHANGED: &str = "the same as before the conversion";
 pub(crate) const OUTAGE: &str = "OUTAGE";
 pub(crate) const NO_VERSION: &str = "did not print an etcd version";
-pub(crate) const NODE_TOO_OLD: &str = "is too old to run as etcd";
 pub(crate) const BINARY_NOT_FOUND: &str = "binary not found";
 
 pub(crate) fn restart_and_watch(node: impl Display, time: impl Display) -> String {

@@ -1,5 +1,4 @@
-//! Everyday commands on several hosts: forwarded requests, the spec's metrics address, and agents
-//! of an earlier build.
+//! Everyday commands on several hosts: forwarded requests and the spec's metrics address.
 
 use std::{net::TcpListener, time::Duration};
 

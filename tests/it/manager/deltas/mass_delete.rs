@@ -9,7 +9,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{SOON, await_recorded, backups, had, has, kill_agent, managed_with};
-use crate::harness::{api::Api, manager::Managed, note, oracle::Kind, release::Release, wait};
+use crate::harness::{api::Api, manager::Managed, note, oracle::Kind, release, wait};
 
 /// The permitted growth of the agent's resident set while a deletion is recorded, and afterwards.
 const PEAK_KIB: u64 = 64 << 10;
@@ -131,7 +131,7 @@ async fn a_huge_deletion_is_recorded_restored_and_read_by_the_latest_release() -
     let (managed, mut api, last) = is_recorded(Kind::Ours, 3500, 10 << 10).await?;
     let (keys, revision) = (had(&mut api, last).await?, last.to_string());
     let export = ["backup", "export", "released.db", "--from", "two", "--revision", &revision];
-    let said = managed.run_program(&Release::Latest.program("etcd-manager")?, &export, &[])?;
+    let said = managed.run_program(&release::program("etcd-manager")?, &export, &[])?;
     ensure!(said.code == 0, "{said:?}");
     assert_eq!(has(&managed.root().join("released.db"))?, (last, keys.clone()));
 

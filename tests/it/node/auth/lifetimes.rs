@@ -11,7 +11,6 @@ use crate::harness::{
     cluster::{Cluster, Node, READY},
     ctl,
     oracle::{Kind, Version},
-    release::Release,
     safety, wait,
 };
 
@@ -116,19 +115,19 @@ async fn a_clean_restart_keeps_only_the_valid_tokens() -> Result<()> {
 #[tokio::test]
 async fn a_token_of_the_latest_release_survives_an_upgrade_and_its_rollback() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[CHEAP])?;
-    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].is_released = true;
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     let node = &mut cluster.nodes[0];
     let mut session = Session::open(node)?;
     prepare(&mut session).await?;
-    for release in [None, Some(Release::Latest)] {
+    for is_released in [false, true] {
         node.stop()?;
-        node.release = release;
+        node.is_released = is_released;
         node.start()?;
         let ready = || Session::of(node, "root", "root");
         session.api = wait::until(READY, "the member serves", ready).await?.api;
-        read(&mut session, "ann").await.with_context(|| format!("{release:?}"))?;
+        read(&mut session, "ann").await.with_context(|| format!("released: {is_released}"))?;
     }
     Ok(())
 }

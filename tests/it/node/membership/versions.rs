@@ -1,9 +1,10 @@
-//! `--etcd-version` in unmanaged clusters: upgrades, downgrades, joins and released builds.
+//! `--etcd-version` in unmanaged clusters: upgrades, downgrades, joins and old logs.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use wire::etcdserverpb::{
-    DowngradeRequest, MemberAddRequest, StatusRequest, downgrade_request::DowngradeAction,
+    DowngradeRequest, MemberAddRequest, MemberUpdateRequest, StatusRequest,
+    downgrade_request::DowngradeAction,
 };
 
 use crate::{
@@ -12,10 +13,11 @@ use crate::{
         cluster::{Cluster, Node, READY},
         ctl,
         grow::MemberKind,
+        hosts::copy_dir,
         http,
         oracle::{Kind, Version},
         ports::Port,
-        release::Release,
+        release,
         safety::ensure_safety_eq,
         wait,
     },
@@ -225,34 +227,24 @@ async fn a_promotion_reaches_a_stock_leader_with_the_token_of_the_caller() -> Re
     wait::until_blocking(READY, "the learner is promoted", || run(&promote)).map(drop)
 }
 
-/// Released builds write v2 entries, on which stock 3.7 panics.
+/// Early builds wrote v2 entries, on which stock 3.7 panics.
 #[tokio::test]
-async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()> {
+async fn stock_3_7_joins_a_cluster_that_an_early_build_created() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[QUICK_CHECK])?;
-    cluster.nodes[0].release = Some(Release::Second);
-    cluster.nodes[0].start()?;
-    await_versions(&cluster.nodes, "3.5.21 3.5.0 -")?;
-    cluster.nodes[0].release = None;
+    copy_dir(&release::golden("e3bad29", "v2-entries"), &cluster.nodes[0].data_dir())?;
     restart(&mut cluster, 0, "3.6").await?;
     await_versions(&cluster.nodes, "3.6.18 3.6.0 3.6.0")?;
+    let (node, mut api) = (&cluster.nodes[0], cluster.nodes[0].api()?);
+    let id = api.members().await?.first().context("the member")?.id;
+    api.cluster
+        .member_update(MemberUpdateRequest { id, peer_ur_ls: vec![node.peer_url()] })
+        .await?;
     let stock = cluster.reserve(Kind::Real37)?;
     cluster.nodes[stock].drop_flag("--experimental-downgrade-check-time");
     cluster.join(0, stock, MemberKind::Learner).await?;
     cluster.promote(0, stock).await?;
     write_through(&cluster, stock).await?;
     ensure!(cluster.nodes[stock].snapshots_received()? > 0, "it replayed the log");
-    let id = cluster.id_of(0, stock).await?;
-    cluster.remove(0, id).await?;
-    cluster.nodes[stock].kill();
-
-    downgrade(&cluster.nodes[0], DowngradeAction::Enable, "3.5").await?;
-    await_versions(&cluster.nodes[..1], "3.6.18 3.5.0 3.5.0")?;
-    let node = &mut cluster.nodes[0];
-    node.kill();
-    node.drop_flag(FLAG);
-    node.release = Some(Release::Second);
-    node.start()?;
-    cluster.ready().await?;
-    ensure_safety_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
+    ensure_safety_eq!(cluster.nodes[stock].api()?.get("key").await?.count, 1);
     Ok(())
 }

@@ -11,8 +11,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 use wire::etcdserverpb::{
-    PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest,
-    watch_request::RequestUnion,
+    DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, StatusRequest,
+    WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
 
 use super::{
@@ -28,7 +28,6 @@ use crate::harness::{
     grow::MemberKind,
     note,
     oracle::Kind,
-    release::Release,
     soak, wait,
 };
 
@@ -334,13 +333,18 @@ async fn soak_reads_watches_and_leases_hold_through_faults_40_ms_apart() -> Resu
     Ok(())
 }
 
+/// Another client does what a faulty server would: it ends a lease early, and drops watched writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn soak_the_watch_and_lease_checks_find_the_faults_of_5c026af() -> Result<()> {
+async fn soak_the_watch_and_lease_checks_find_faults() -> Result<()> {
     let ((seed, random), stock) = (soak::random(), Kind::Real37);
     let mut run = Run { rig: Rig::start(stock, [Ours; 3], seed).await?, stock, random };
-    run.rig.cluster.nodes.iter_mut().for_each(|node| node.release = Some(Release::Third));
-    run.play(&mut [Episode::KillAll]).await?;
-    run.play(&mut [Episode::FreezeDuringExpiry]).await?;
+    run.play(&mut [Episode::KillAll, Episode::KillLeader(Ours)]).await?;
+    let (recorder, mut api) = (&run.rig.leases.recorder, run.rig.cluster.nodes[0].api()?);
+    let id = recorder.grant(&mut api, 600).await?;
+    api.lease.lease_revoke(LeaseRevokeRequest { id }).await?;
+    recorder.list(&mut api).await?;
+    let (key, range_end) = ("w/".into(), "w0".into());
+    api.kv.delete_range(DeleteRangeRequest { key, range_end, ..Default::default() }).await?;
     let verdicts = [run.rig.watches.end().await?, run.rig.leases.end()?];
     note(&format!("{verdicts:?}"));
     ensure!(verdicts.iter().all(Result::is_err));

@@ -12,9 +12,10 @@ use crate::{
     harness::{
         api::Api,
         cluster::{Cluster, Node, READY},
+        hosts::copy_dir,
         http,
         oracle::{self, Kind},
-        release::Release,
+        release,
         safety::ensure_safety,
     },
     node::restore::{inspect, run},
@@ -50,7 +51,7 @@ async fn has_key(node: &Node, depth: usize) -> Result<bool> {
 #[tokio::test]
 async fn a_transaction_that_a_release_cannot_decode_is_refused() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 2], &[])?;
-    cluster.nodes[1].release = Some(Release::Latest);
+    cluster.nodes[1].is_released = true;
     cluster.nodes.iter_mut().try_for_each(Node::start)?;
     cluster.ready().await?;
     let node = &cluster.nodes[0];
@@ -80,17 +81,12 @@ async fn a_transaction_that_a_release_cannot_decode_is_refused() -> Result<()> {
 
 #[tokio::test]
 async fn members_agree_on_a_nested_put_under_nospace() -> Result<()> {
-    let others = [
-        (Kind::Real35, None, false),
-        (Kind::Real34, None, true),
-        (Kind::Ours, Some(Release::Third), true),
-        (Kind::Ours, Some(Release::Latest), false),
-    ];
-    for (other, release, is_applied) in others {
+    let others = [(Kind::Real35, false), (Kind::Real34, true), (Kind::Ours, false)];
+    for (other, is_applied) in others {
         // With this interval, the restart below replays the entry.
         let mut cluster = Cluster::prepare(&[Kind::Ours, other], &[])?;
         cluster.nodes[0].set_flag("--backend-batch-interval", "10m");
-        cluster.nodes[1].release = release;
+        cluster.nodes[1].is_released = other == Kind::Ours;
         cluster.nodes.iter_mut().try_for_each(Node::start)?;
         cluster.ready().await?;
         let alarm =
@@ -157,16 +153,10 @@ async fn transactions_from_a_stock_member_are_applied_up_to_the_limit() -> Resul
 }
 
 #[tokio::test]
-async fn a_log_on_which_a_release_exits_can_be_imaged_and_started() -> Result<()> {
+async fn a_log_on_which_an_early_build_exits_can_be_imaged_and_started() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
-    cluster.nodes[0].release = Some(Release::Third);
-    cluster.nodes[0].start()?;
-    cluster.ready().await?;
     let node = &mut cluster.nodes[0];
-    ensure!(put_nested(node, 49).await?.is_err());
-    let process = node.process.as_mut().context("a process")?;
-    process.wait(READY)?;
-    ensure!(process.log().contains("recursion limit reached"), "{}", process.log_tail());
+    copy_dir(&release::golden("5c026af", "deep-txn"), &node.data_dir())?;
 
     let (dir, image) = (node.data_dir(), node.root().join("image.db"));
     let last = &inspect(&dir)?["last"];
@@ -180,7 +170,6 @@ async fn a_log_on_which_a_release_exits_can_be_imaged_and_started() -> Result<()
     ensure!(made.code == 0, "{made:?}");
     ensure!(String::from_utf8_lossy(&std::fs::read(image)?).contains("depth/49"));
 
-    node.release = None;
     node.start()?;
     cluster.ready().await?;
     ensure!(has_key(&cluster.nodes[0], 49).await?);

@@ -8,7 +8,6 @@ use crate::{
         cluster::{Cluster, Node},
         oracle::Kind,
         phrases,
-        release::Release,
     },
 };
 
@@ -94,22 +93,21 @@ async fn etcd_node_installs_a_snapshot_from_3_4() -> Result<()> {
 async fn soak_followers_catch_up_at_every_step_of_an_upgrade_and_its_rollback() -> Result<()> {
     let flags = ["--snapshot-count=20", "--experimental-snapshot-catchup-entries=10"];
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &flags)?;
-    let old = Some(Release::Latest);
     for node in &mut cluster.nodes {
-        node.release = old;
+        node.is_released = true;
         node.start()?;
     }
     cluster.ready().await?;
-    for (senders, receiver) in [(old, None), (None, None), (None, old)] {
+    for (senders, receiver) in [(true, false), (false, false), (false, true)] {
         cluster.nodes.iter_mut().for_each(Node::kill);
         for node in &mut cluster.nodes[..2] {
-            node.release = senders;
+            node.is_released = senders;
             node.start()?;
         }
         cluster.ready().await?;
         cluster.nodes[0].api()?.put("large", &"v".repeat(300_000)).await?;
         write(&cluster.nodes[0], "missed", 200).await?;
-        cluster.nodes[2].release = receiver;
+        cluster.nodes[2].is_released = receiver;
         cluster.nodes[2].start()?;
         cluster.ready().await?;
         same_hash_everywhere(&cluster).await?;

@@ -8,8 +8,7 @@ use crate::harness::{
     cluster::{Cluster, READY},
     http,
     oracle::Kind,
-    phrases,
-    release::Release,
+    phrases, release,
     s3::{S3, SECRET},
     safety::{ensure_safety, ensure_safety_eq},
     wait,
@@ -92,16 +91,18 @@ async fn a_job_keeps_the_keys_of_api_v2_and_encrypts_kubernetes() -> Result<()> 
 
 #[tokio::test]
 async fn soak_jobs_of_one_cluster_are_combined_and_prune_only_their_own_backups() -> Result<()> {
-    // Equal flags give the second cluster the ID of the first.
-    let mut cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
-    let shell = Shell::new(&cluster)?;
-    let old =
-        CREATE.replace("etcd-manager", &Release::Fifth.program("etcd-manager")?.to_string_lossy());
-    shell.run(
-        0,
-        &format!("{FILL}; {old} --to b --state-dir 1; etcdctl put x 1; {old} --to b --state-dir 2"),
-    )?;
-    ensure!(shell.json(0, VERIFY)?["restored"]["revision"] == 5);
+    // Equal flags give each cluster the ID of the one in the golden backups, which have no job
+    // records. Nothing dials this URL.
+    let mut cluster = Cluster::prepare(&[Kind::Real35], &[])?;
+    cluster.nodes[0].set_flag("--initial-advertise-peer-urls", "http://127.0.0.1:2380");
+    cluster.nodes[0].set_flag("--initial-cluster", "m0=http://127.0.0.1:2380");
+    cluster.nodes[0].start()?;
+    cluster.ready().await?;
+    let mut shell = Shell::new(&cluster)?;
+    shell.variables.insert("GOLDEN", release::golden("70d7c81", "backups").display().to_string());
+    shell.run(0, r#"cp -r "$GOLDEN"/one-cluster b; cp -r "$GOLDEN"/two-clusters d"#)?;
+    shell.run(0, &format!("{FILL}; etcdctl put x 1"))?;
+    ensure!(shell.json(0, &format!("{VERIFY} --max-age 100y"))?["restored"]["revision"] == 5);
     shell.says(0, &format!("etcdctl put x 2; {CREATE} --to b"), "--job")?;
     shell.run(0, &format!("etcdctl put x 3; {CREATE} --to b --keep-daily 30; etcdctl put x 4"))?;
     let hourly = format!("{CREATE} --to b --keep-last 1");
@@ -127,14 +128,14 @@ async fn soak_jobs_of_one_cluster_are_combined_and_prune_only_their_own_backups(
     shell.run(0, &format!("{CREATE} --to f --job new"))?;
     shell.says(1, "etcd-manager backup verify --from f", phrases::backup::MAY_HAVE_LOST_DATA)?;
 
-    shell.run(0, &format!("{FILL}; {CREATE} --to c --job one; {old} --to d --state-dir 1"))?;
+    shell.run(0, &format!("{FILL}; {CREATE} --to c --job one"))?;
     cluster.nodes[0].kill();
     shell.run(0, &format!("mv {} other", cluster.nodes[0].data_dir().display()))?;
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     shell
         .run(0, "for n in {1..60}; do etcdctl put k$n x; done; etcdctl compaction --physical 61")?;
-    shell.run(0, &format!("{CREATE} --to c --job two; {old} --to d --state-dir 2"))?;
+    shell.run(0, &format!("{CREATE} --to c --job two"))?;
     for dir in ["c", "d"] {
         shell.says(2, &format!("etcd-manager backup export f.db --from {dir}"), "keys: 60")?;
     }

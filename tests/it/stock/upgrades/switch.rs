@@ -61,11 +61,18 @@ fn wrapper(managed: &Managed, lines: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// An `etcd-node` that does not announce conversions, like the earlier builds.
-fn old_build(managed: &Managed) -> Result<PathBuf> {
-    let mark = base::versions::CONVERSION_LINE;
-    let hide = format!("\"$node\" --version | grep -v '{mark}'; exit");
-    wrapper(managed, &format!("if [ \"$1\" = --version ]; then {hide}; fi"))
+/// Like [`apply_binary`] with `etcd-node`, and also changes the data directories. That rules out a
+/// conversion, so the members are replaced.
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
+fn apply_ours_elsewhere(managed: &Managed, extra: &str, code: i32) -> Result<String> {
+    managed.write_spec(&spec_of(&oracle::server(Kind::Ours)?, extra))?;
+    let mut spec = fs::read_to_string(managed.spec())?;
+    for number in 1..=managed.ports.len() {
+        let name = format!("name = \"n{number}\"\n");
+        spec = spec.replace(&name, &format!("{name}data-dir = \"ours/n{number}\"\n"));
+    }
+    fs::write(managed.spec(), spec)?;
+    managed.ended(&["apply"], code)
 }
 
 fn apply_binary(managed: &Managed, binary: &Path, extra: &str, code: i32) -> Result<String> {
@@ -292,10 +299,9 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
 fn soak_a_single_member_is_replaced_with_the_help_of_a_second_node() -> Result<()> {
     let mut managed = started(1, Kind::Real35, "")?;
     put(&managed.endpoints(), "value")?;
-    let ours = old_build(&managed)?;
-    apply_binary(&managed, &ours, "", 5)?;
+    apply_ours_elsewhere(&managed, "", 5)?;
     managed.ports.push((Port::take()?, Port::take()?));
-    let said = apply_binary(&managed, &ours, "", 0)?;
+    let said = apply_ours_elsewhere(&managed, "", 0)?;
     assert_eq!(running(&managed, Kind::Ours)?, 2);
     assert_eq!(said.matches(update::HASHES_COMPARED).count(), 2, "{said}");
     expect(&managed.urls(), "value")
@@ -304,18 +310,20 @@ fn soak_a_single_member_is_replaced_with_the_help_of_a_second_node() -> Result<(
 #[test]
 fn soak_an_interrupted_replacement_is_rolled_back_or_resumed() -> Result<()> {
     let managed = started(3, Kind::Real35, V2_ON)?;
-    let (stock, ours) = (oracle::server(Kind::Real35)?, old_build(&managed)?);
     assert_eq!(v2(&managed, "PUT", "/key?value=1")?, 201);
     put(&managed.endpoints(), "value")?;
-    ensure!(apply_binary(&managed, &ours, "", 5)?.contains("/key"));
+    ensure!(apply_ours_elsewhere(&managed, "", 5)?.contains("/key"));
     assert_eq!(v2(&managed, "DELETE", "/key")?, 200);
     change(&managed, Kind::Real35, "")?;
     for (step, back) in [("promote", true), ("archive", true), ("promote", false)] {
         managed.ended(&["leader", "move", "n1"], 0)?;
-        apply_binary(&managed, &ours, &veto(&managed, step, "n3")?, 1)?;
+        apply_ours_elsewhere(&managed, &veto(&managed, step, "n3")?, 1)?;
         ensure!(running(&managed, Kind::Ours)? > 0 && running(&managed, Kind::Real35)? > 0);
-        let (binary, kind) = if back { (&stock, Kind::Real35) } else { (&ours, Kind::Ours) };
-        let said = apply_binary(&managed, binary, "", 0)?;
+        let (said, kind) = if back {
+            (apply(&managed, Kind::Real35, "", 0)?, Kind::Real35)
+        } else {
+            (apply_ours_elsewhere(&managed, "", 0)?, Kind::Ours)
+        };
         assert_eq!(running(&managed, kind)?, 3, "{said}");
         ensure!(!said.contains("damaged") && !said.contains("corrupt"), "{said}");
         expect(&managed.urls(), "value")?;

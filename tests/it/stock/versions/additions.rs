@@ -19,7 +19,6 @@ use crate::harness::{
     oracle::{self, Kind, Version},
     phrases::node::NO_EFFECT,
     ports::Port,
-    release::Release,
     wait,
 };
 
@@ -253,21 +252,17 @@ async fn new_metrics_count_the_same_as_etcd_3_7() -> Result<()> {
 }
 
 #[test]
-fn the_manager_gives_a_new_setting_only_to_a_build_that_reads_it() -> Result<()> {
+fn the_manager_gives_etcd_node_the_settings_of_later_versions() -> Result<()> {
     let spec = |binary: &Path, flags: &str| {
         format!("[defaults]\nbinary = \"{}\"\n[defaults.flags]\n{flags}\n", binary.display())
     };
-    let (earlier, ours) = (Release::Second.program("etcd-node")?, oracle::server(Kind::Ours)?);
+    let ours = oracle::server(Kind::Ours)?;
     let flags = "log-format = \"console\"\nfeature-gates = \"AllAlpha=true\"";
-    let managed = Managed::new(1, &spec(&earlier, flags))?;
-    let refusal = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(refusal.contains("`log-format`") && refusal.contains("upgrade etcd-node"), "{refusal}");
-
-    managed.write_spec(&spec(&ours, flags))?;
+    let managed = Managed::new(1, &spec(&ours, flags))?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let gate = samples(&managed.urls()[0], "etcd_server_feature_enabled{name=\"CompactHashCheck")?;
     ensure!(gate.iter().any(|line| line.ends_with(" 1")), "{gate:?}");
-    // The running node reports only 3.5.21, and must not be mistaken for an earlier build.
+    // The running node reports 3.5, and must not be mistaken for stock etcd.
     managed.ended(&["plan", "cluster.toml"], 0)?;
 
     managed.write_spec(&spec(&ours, "max-learners = 2"))?;

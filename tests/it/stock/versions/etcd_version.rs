@@ -15,7 +15,6 @@ use crate::{
         oracle::{self, Kind, Version},
         phrases::update,
         ports::Port,
-        release::Release,
         safety::ensure_safety_eq,
         wait,
     },
@@ -191,15 +190,4 @@ async fn soak_the_program_is_switched_both_ways_at_each_version() -> Result<()> 
         await_ours(&managed, version)?;
     }
     writers::all_there(&managed.urls(), &writers.stop().await?).await
-}
-
-#[test]
-fn soak_an_early_etcd_node_is_too_old_for_the_key() -> Result<()> {
-    [Release::Oldest, Release::Second].into_iter().try_for_each(|release| {
-        let old_node =
-            format!("[defaults]\nbinary = '{}'\n", release.program("etcd-node")?.display());
-        let managed = Managed::new(1, &format!("etcd-version = '3.6'\n{old_node}"))?;
-        ensure!(managed.ended(&["apply"], 5)?.contains(update::NODE_TOO_OLD));
-        Ok(())
-    })
 }

@@ -11,7 +11,6 @@ use crate::harness::{
     http,
     manager::{self, Managed},
     oracle::{self, Kind},
-    release::Release,
 };
 
 const OLD_NAMES: &str = "experimental-compaction-batch-limit = 77\n\
@@ -135,27 +134,5 @@ fn soak_names_follow_the_binary_through_upgrades() -> Result<()> {
         managed.ended(&["apply", "cluster.toml"], 0)?;
         assert_eq!(passed(&managed)?, expected, "{kind:?}");
     }
-    Ok(())
-}
-
-#[test]
-fn upgrading_the_manager_restarts_no_node() -> Result<()> {
-    let released = Release::Second.program("etcd-manager")?;
-    let managed = Managed::new(1, &spec_of(Kind::Real37, OLD_NAMES)?)?;
-    let applied = managed.run_program(&released, &["apply", "cluster.toml"], &[])?;
-    ensure!(applied.code == 0, "{applied:?}");
-    let status = managed.run_program(&released, &["status", "--output", "json"], &[])?;
-    let status: Value = serde_json::from_str(&status.out)?;
-    let agent = i32::try_from(status["agent"]["pid"].as_i64().context("the agent's pid")?)?;
-    manager::kill_all(&[(agent, String::new())]);
-
-    managed.ended(&["apply", "cluster.toml"], 0)?;
-    assert_eq!(manager::pids(&status)?, [pid(&managed)?]);
-    ensure!(
-        !is_enabled(&managed, "InitialCorruptCheck")?,
-        "the release passed a name that 3.7 ignores"
-    );
-    managed.ended(&["restart", "n1"], 0)?;
-    ensure!(is_enabled(&managed, "InitialCorruptCheck")?);
     Ok(())
 }
