@@ -5,7 +5,7 @@ use crate::golden::Golden;
 
 const GOLDEN: Golden = Golden("a4f8a3e");
 
-/// The kinds of entries in the logs, by the version that they are written with.
+/// The kinds of entries in the logs, by the version that they were written with.
 const KINDS: &[(u32, &str)] = &[
     (
         1,
@@ -39,6 +39,6 @@ const KINDS: &[(u32, &str)] = &[
 ];
 
 #[test]
-fn entries_are_written_with_the_same_bytes_and_version() {
+fn entries_are_written_with_the_same_bytes() {
     GOLDEN.assert_entries(&["production", "stock"], KINDS);
 }

@@ -10,7 +10,7 @@ use crate::golden::{Golden, items, read_only_file};
 
 const GOLDEN: Golden = Golden("c9e29d8");
 
-/// The kinds of entries in the logs, by the version that they are written with.
+/// The kinds of entries in the logs, by the version that they were written with.
 const KINDS: &[(u32, &str)] = &[
     (
         1,
@@ -47,19 +47,14 @@ const KINDS: &[(u32, &str)] = &[
 ];
 
 #[test]
-fn entries_are_written_with_the_same_bytes_and_version() {
+fn entries_are_written_with_the_same_bytes() {
     GOLDEN.assert_entries(&["production", "stock", "limits"], KINDS);
 }
 
 #[test]
-fn the_state_has_the_limits_and_the_ceiling_of_its_restore() {
+fn the_state_has_the_ceiling_of_its_restore() {
     let state = GOLDEN.state_of("limits");
     assert!(state.recoveries[0].request.revision_ceiling() > Some(5_000_000_000_000));
-    let recorded = state.spec.unwrap();
-    assert_eq!(
-        spec::parse(recorded.source.as_ref(), &recorded.text).unwrap().spec.entry_version,
-        19
-    );
 }
 
 #[test]

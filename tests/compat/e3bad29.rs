@@ -15,7 +15,7 @@ use crate::{
 
 const LOGS: [&str; 5] = ["adopted", "restored", "split-earlier", "split-later", "three-hosts"];
 
-/// Every kind of entry that the release writes, by the version that it is written with.
+/// Every kind of entry that the release writes, by the version that it was written with.
 const KINDS: [(u32, &str); 11] = [
     (
         1,
@@ -52,7 +52,7 @@ const KINDS: [(u32, &str); 11] = [
 const GOLDEN: Golden = Golden("e3bad29");
 
 #[test]
-fn every_kind_of_entry_is_written_with_the_same_bytes_and_version() {
+fn every_kind_of_entry_is_written_with_the_same_bytes() {
     GOLDEN.assert_entries(&LOGS, &KINDS);
 }
 

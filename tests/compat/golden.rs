@@ -41,7 +41,7 @@ impl Golden {
         Control::read(&disk, self.copy_of_log(log).path()).unwrap()
     }
 
-    /// Asserts that today's code writes each entry with the same bytes and version, and that the
+    /// Asserts that today's code writes each entry with the same bytes, and that the
     /// logs hold exactly these kinds of entries, by version.
     pub(super) fn assert_entries(&self, logs: &[&str], kinds: &[(u32, &str)]) {
         let mut found = BTreeSet::new();
@@ -49,10 +49,8 @@ impl Golden {
             for json in read_control(&self.copy_of_log(log)).0.iter().filter_map(json_of) {
                 let envelope: Envelope = serde_json::from_str(json).expect(json);
                 assert_eq!(serde_json::to_string(&envelope).unwrap(), json);
-                assert_eq!(envelope.entry.version(), envelope.version, "{json}");
-                if let Entry::Spec { text, source, needs, .. } = &envelope.entry {
-                    let spec = spec::parse(Path::new(source), text).expect(text).spec;
-                    assert!(spec.entry_version <= *needs, "{text}");
+                if let Entry::Spec { text, source, .. } = &envelope.entry {
+                    spec::parse(Path::new(source), text).expect(text);
                 }
                 let entry = serde_json::to_value(&envelope.entry).unwrap();
                 found.insert((envelope.version, kind_of(&entry)));

@@ -13,7 +13,7 @@ use crate::{
 
 const GOLDEN: Golden = Golden("70d7c81");
 
-/// The kinds of entries in the logs, by the version that they are written with.
+/// The kinds of entries in the logs, by the version that they were written with.
 const KINDS: &[(u32, &str)] = &[
     (
         1,
@@ -48,7 +48,7 @@ const KINDS: &[(u32, &str)] = &[
 ];
 
 #[test]
-fn entries_are_written_with_the_same_bytes_and_version() {
+fn entries_are_written_with_the_same_bytes() {
     GOLDEN.assert_entries(&["production", "stock", "ejected"], KINDS);
 }
 
