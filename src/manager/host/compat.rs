@@ -1,6 +1,6 @@
 //! Texts that are part of the protocol between agents. Do not reword them.
 //!
-//! Task outcomes and unknown facts travel as plain text, and releases 23db566 and e3bad29 match on the phrases below. This
+//! Task outcomes and unknown facts travel as plain text, and agents of both releases match on the phrases below. This
 //! module converts between those phrases and types, so that no other code depends on the wording.
 
 use std::{fmt, path::Path};

@@ -1,7 +1,7 @@
 //! Keeps plans within what each node's version of etcd supports: its flags, and learners.
 
-use base::versions::{Capability, NodeVersion, Program, Release};
-use spec::{Binary, ClusterSpec, Goal};
+use base::versions::{Capability, Program, Release};
+use spec::{ClusterSpec, Goal};
 
 use crate::{
     action::{Note, NoteKind, Plan, Rule},
@@ -68,12 +68,6 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
         else {
             continue;
         };
-        // A bundled binary that was not asked is of the agent's own build.
-        let requested = observed.and_then(|observed| observed.reads_later_flags);
-        let reads_later_flags = requested.unwrap_or(node.binary == Binary::InTree);
-        let is_ours = program.is_ours || reads_later_flags;
-        let has_version_setting = is_ours && program.version >= NodeVersion::V3_5.first_reported();
-        let program = Program { is_ours, reads_later_flags, has_version_setting, ..program };
         // Starting a binary with a logger that it lacks has its own refusal.
         let mut node = node.clone();
         if observed

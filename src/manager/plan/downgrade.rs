@@ -32,9 +32,8 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
         forecast.step(Action::CancelDowngrade, why);
         enabled = None;
     }
-    // A switch, and an `etcd-node` that is too old for the cluster, have their own refusals.
+    // A switch has its own refusals.
     let next = nodes(assessment).filter(|node| !node.changes_format());
-    let next = next.filter(|node| node.has_version_setting || !node.is_program_ours);
     let next = next.filter_map(NodeObservation::next_program);
     let Some(to) = next.map(Program::release).min().filter(|to| *to <= oldest) else {
         return Some(());

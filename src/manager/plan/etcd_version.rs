@@ -19,10 +19,8 @@ pub(crate) fn resolve(spec: &ClusterSpec, observation: &Observation) -> Observat
     let followed = cluster.map_or(NodeVersion::V3_5, NodeVersion::nearest);
     let version = spec.etcd_version.unwrap_or(followed);
     let mut resolved = observation.clone();
-    for node in resolved.nodes.iter_mut().filter(|node| node.has_version_setting) {
-        let build =
-            Program { has_version_setting: true, ..node.next_program().unwrap_or(Program::OURS) };
-        node.program = Fact::Known(build.following(version).version.to_string());
+    for node in resolved.nodes.iter_mut().filter(|node| node.is_program_ours) {
+        node.program = Fact::Known(version.full().to_owned());
     }
     if observation.downgrade_target().is_none() {
         resolved.nodes.iter_mut().for_each(|node| ignore_idle_change(spec, node));
@@ -53,7 +51,6 @@ pub(crate) fn refusals(assessment: &Assessment<'_>) -> Vec<Note> {
     let refusal = |node: &NodeSpec| {
         let observed = assessment.observed(&node.name)?;
         let (text, remedy) = unknown_binary(assessment, node, observed)
-            .or_else(|| old_build(assessment, node, observed))
             .or_else(|| mismatch(assessment, node, observed))
             .or_else(|| switch_changes_version(assessment, observed))?;
         Some(note(NoteKind::Refused, Some(&node.name), text, &remedy))
@@ -133,22 +130,6 @@ fn unknown_binary(
     (is_same && !run.is_binary_replaced && changes_setting(assessment.spec, observed)).then(|| {
         let text = format!("cannot check its binary against `etcd-version`: {reason}");
         (text, "make sure that the node's user can run the binary, then apply again".to_owned())
-    })
-}
-
-/// Earlier builds of `etcd-node` ignore the setting, and are always a 3.5.
-fn old_build(
-    assessment: &Assessment<'_>,
-    node: &NodeSpec,
-    observed: &NodeObservation,
-) -> Option<Refusal> {
-    let next =
-        observed.next_program().filter(|next| next.is_ours && !observed.has_version_setting)?;
-    let desired = assessment.spec.etcd_version.map(NodeVersion::release);
-    let needed = desired.or_else(|| assessment.observation.last_release())?;
-    (needed > next.release()).then(|| {
-        let text = format!("the `etcd-node` on {} is too old to run as etcd {needed}", node.host);
-        (text, "upgrade etcd-manager and etcd-node on that host".to_owned())
     })
 }
 

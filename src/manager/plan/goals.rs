@@ -14,7 +14,7 @@ use crate::{
     forecast::Forecast,
     learner, membership,
     observation::{Fact, Process},
-    outage, peer_urls, preconditions, quota, relocate, restart, store_format, switch,
+    outage, peer_urls, preconditions, relocate, restart, switch,
     table::{BlockReason, NodeDecision, WaitReason},
     tls,
 };
@@ -40,8 +40,6 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     forecast.notes.extend(relocate::refused(assessment));
     forecast.notes.extend(restart::refused(assessment));
     forecast.notes.extend(switch::refused(assessment));
-    forecast.notes.extend(quota::refused(assessment));
-    forecast.notes.extend(store_format::unreadable(assessment));
     forecast.notes.extend(tls::refused(assessment));
     let fresh = assessment.with(|decision| decision == NodeDecision::Fresh);
     if !fresh.is_empty() && fresh.len() == assessment.spec.nodes.len() {

@@ -43,7 +43,6 @@ pub mod review;
 mod risks;
 mod route;
 pub mod sessions;
-mod store_format;
 mod switch;
 mod table;
 mod tls;

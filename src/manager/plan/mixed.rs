@@ -56,13 +56,6 @@ fn hazard(programs: &[Program], is_lasting: bool) -> Option<(String, &'static st
             format!("{old} and {new} disagree on {entries}"),
             "run one release on all stock members",
         ))
-    } else if let Some(new) = fixes.into_iter().find_map(with)
-        && ours.iter().any(|it| it.is_earlier_build())
-    {
-        Some((
-            format!("an earlier build of etcd-node and {new} disagree on {entries}"),
-            "upgrade etcd-node on every host",
-        ))
     } else {
         let cause = "a few rare requests are not applied alike";
         let remedy = if is_lasting {
@@ -88,7 +81,6 @@ mod tests {
             ("3.4.23 3.5.37", false, None),
             ("3.5.37* 3.4.23", false, Some("permissions")),
             ("3.6.18* 3.6.13 3.6.14", false, Some("etcd 3.6.13 and etcd 3.6.14")),
-            ("3.7.1* 3.7.1", false, Some("earlier build")),
             ("3.7.5* 3.7.5", true, Some("rare requests")),
         ] {
             let parse =

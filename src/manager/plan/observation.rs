@@ -142,10 +142,10 @@ pub struct NodeObservation {
     /// Whether that binary is `etcd-node`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_program_ours: bool,
-    /// Whether that binary is an `etcd-node` that reads the flags of etcd 3.6 and 3.7, if it was asked.
+    /// Set for `etcd-node`, asked or not. Only release 1.3 reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads_later_flags: Option<bool>,
-    /// Whether that binary is an `etcd-node` whose version `etcd-version` selects.
+    /// The same as `is_program_ours`. Only release 1.3 reads it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_version_setting: bool,
     /// The facts that limit a change of binary. Older agents omit this.

@@ -1,15 +1,14 @@
-//! Checks that the cluster's data fits the space quota of a new or converted `etcd-node` member, or of
-//! one that returns to store format 1. One member that exceeds its quota stops all writes.
+//! Checks that the cluster's data fits the space quota of a new or converted `etcd-node` member. One
+//! member that exceeds its quota stops all writes.
 
-use base::{limits::QUOTA_BACKEND_BYTES_DEFAULT, versions::Program};
+use base::limits::QUOTA_BACKEND_BYTES_DEFAULT;
 use spec::{Binary, NodeSpec};
 
 use crate::{
     action::{Note, NoteKind},
     assessment::Assessment,
-    observation::{DataFormat, NodeObservation, Process, Role},
+    observation::{DataFormat, NodeObservation, Role},
     release::note,
-    store_format::{runs_format_1, selects_format_1},
 };
 
 const MIB: u64 = 1024 * 1024;
@@ -24,14 +23,7 @@ pub(crate) fn too_small(assessment: &Assessment<'_>, name: &str) -> Option<Note>
     }
     let quota = quota_bytes(node);
     let sizes = || assessment.observation.nodes.iter().filter_map(|it| Some((it, in_use(it)?)));
-    let has_format_1 =
-        selects_format_1(&node.environment) || program.is_some_and(Program::is_earlier_build);
-    // The members whose store is at least as large as the new one will be.
-    let ours = || {
-        sizes().filter(|(it, _)| {
-            it.format() == Some(DataFormat::EtcdNode) && (!has_format_1 || runs_format_1(it))
-        })
-    };
+    let ours = || sizes().filter(|(it, _)| it.format() == Some(DataFormat::EtcdNode));
     // The new member is no fuller than an existing one, and a full quota must not prevent a repair.
     if ours()
         .filter_map(|(it, _)| assessment.spec.node(&it.name))
@@ -39,41 +31,15 @@ pub(crate) fn too_small(assessment: &Assessment<'_>, name: &str) -> Option<Note>
     {
         return None;
     }
-    let converted =
-        |bytes: u64| bytes.saturating_add(if has_format_1 { bytes } else { bytes / 10 });
+    let converted = |bytes: u64| bytes.saturating_add(bytes / 10);
     let needed = ours().map(|(_, bytes)| bytes).max();
     let needed = needed.or_else(|| sizes().map(|(_, bytes)| converted(bytes)).max())?;
-    exceeded(node, needed, "etcd-node")
-}
-
-/// The refusals for running members that could outgrow their quota when they rewrite their store in
-/// format 1. Members do not report their format, so one without the variable may have format 2.
-pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
-    if assessment.history.is_started {
-        return Vec::new();
-    }
-    let refusal = |node: &NodeSpec| {
-        let observed = assessment.observed(&node.name)?;
-        let Process::Running(run) = observed.process.known()? else { return None };
-        let is_rewritten = observed.format() == Some(DataFormat::EtcdNode)
-            && !observed.changes_format()
-            && selects_format_1(&node.environment)
-            && !selects_format_1(&run.launch.environment);
-        let needed = in_use(observed).filter(|_| is_rewritten)?.saturating_mul(2);
-        Some(Note { kind: NoteKind::Refused, ..exceeded(node, needed, "store format 1")? })
-    };
-    assessment.spec.nodes.iter().filter_map(refusal).collect()
-}
-
-/// The note for a node whose quota cannot hold the bytes that its data needs in `format`.
-fn exceeded(node: &NodeSpec, needed: u64, format: &str) -> Option<Note> {
-    let quota = quota_bytes(node);
     if needed < quota {
         return None;
     }
     let needed = needed.div_ceil(MIB);
     let text = format!(
-        "its database may take {needed} MiB in {format}, but its quota is {} MiB, so the cluster could reject writes",
+        "its database may take {needed} MiB in etcd-node, but its quota is {} MiB, so the cluster could reject writes",
         quota / MIB
     );
     let remedy = format!(

@@ -66,10 +66,6 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
         |it: &NodeVersion| Program::OURS.following(*it).translate(&alone).ignored.is_empty();
     let honoured_from = NodeVersion::ALL.into_iter().find(is_honoured).filter(|_| program.is_ours);
     let (why, otherwise) = match gap {
-        Gap::AddedIn(_) | Gap::Removed if honoured_from.is_some() => (
-            "this build is too old to read it".to_owned(),
-            ", or upgrade etcd-node on that host".to_owned(),
-        ),
         Gap::AddedIn(version) => (
             format!("etcd {version} added it"),
             format!(", or set `binary` to stock etcd {version} or later"),

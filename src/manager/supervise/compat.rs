@@ -1,6 +1,6 @@
 //! Texts that are matched across processes and releases. Do not reword them.
 //!
-//! The replicated event log stores a node event as plain text. Every agent, including releases 23db566 and e3bad29, recognises
+//! The replicated event log stores a node event as plain text. Every agent recognises
 //! the events after which a node is down by these prefixes.
 
 const EXITED: &str = "ended: ";

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use self::control::Control;
 use crate::{
-    BackendError, Bucket, Format, Options, Sizes, View, WriteBatch,
+    BackendError, Bucket, Options, Sizes, View, WriteBatch,
     layer::{Layer, newest},
     merge::{self, Visit},
     store::{Store, Stored},
@@ -28,7 +28,6 @@ pub struct Backend {
 /// State shared between the handles and the backend thread.
 struct Shared {
     options: Options,
-    format: Format,
     control: Control,
     live: RwLock<Live>,
 }
@@ -55,21 +54,15 @@ impl Backend {
     /// exist, and the caller must hold the data directory's lock.
     ///
     /// # Errors
-    /// `Open`, `Convert`.
+    /// `Open`.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, options: Options) -> Result<Self, BackendError> {
         let failed =
             |source| BackendError::Open { path: path.to_owned(), source: Arc::new(source) };
-        let mut store = Store::open(disk, path, &options).map_err(failed)?;
-        let format = options.format.unwrap_or_else(|| store.format());
-        store.convert(format).map_err(|source| BackendError::Convert {
-            path: path.to_owned(),
-            format,
-            source: Arc::new(source),
-        })?;
+        let store = Store::open(disk, path, &options).map_err(failed)?;
         let stored = Arc::new(store.stored().map_err(failed)?);
         let live = Live { active: Layer::default(), flushing: None, stored: Some(stored) };
         let control = Control::new(&options, store.sizes());
-        let shared = Arc::new(Shared { options, format, control, live: RwLock::new(live) });
+        let shared = Arc::new(Shared { options, control, live: RwLock::new(live) });
         let handle = flusher::start(Arc::clone(&shared), store)
             .map_err(|error| failed(crate::error::from_io(error)))?;
         let thread = Thread { shared: Arc::clone(&shared), handle: Mutex::new(Some(handle)) };
@@ -188,12 +181,6 @@ impl Backend {
     /// `Dead`, `Closed`.
     pub fn flush(&self) -> Result<(), BackendError> {
         self.shared.control.flush()
-    }
-
-    /// Returns the format in which rows are written.
-    #[must_use]
-    pub fn format(&self) -> Format {
-        self.shared.format
     }
 
     /// Returns the file's sizes as of the last commit, without I/O.

@@ -18,12 +18,6 @@ pub enum BackendError {
     /// A [`crate::Loader`] failed. Its file is incomplete.
     #[error("cannot write the new store")]
     Load(#[source] Arc<redb::Error>),
-    /// The file could not be rewritten in another format. It keeps all its rows.
-    #[error(
-        "cannot rewrite {} in store format {format}, which needs disk space for a second copy",
-        path.display()
-    )]
-    Convert { path: PathBuf, format: crate::Format, source: Arc<redb::Error> },
     /// The file was not defragmented, because it is corrupt.
     #[error("the store failed its checksums ({0})")]
     Damaged(String),

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, RepairSession};
 
 use crate::{
-    Bucket, Format, Visit,
+    Bucket, Visit,
     error::from_io,
     pieces::{self, StoredRows},
     read_ahead::ReadAhead,
@@ -88,12 +88,6 @@ impl Inspection {
         Ok(Self { database, usage, needs_repair, file_bytes, used_bytes, in_use_bytes })
     }
 
-    /// Returns the format in which rows are written.
-    #[must_use]
-    pub const fn format(&self) -> Format {
-        self.usage.format
-    }
-
     /// Visits all rows of a bucket in ascending order, until `visit` breaks.
     ///
     /// # Errors
@@ -130,12 +124,6 @@ pub fn scan_unverified(
     visit: &mut Visit<'_>,
 ) -> Result<(), InspectError> {
     read_unverified(disk, path, |database| scan(database, bucket, visit))
-}
-
-/// Returns the format of a store without verifying it, or `None` if it is missing or unreadable.
-#[must_use]
-pub fn format_of(disk: &dyn Disk, path: &Path) -> Option<Format> {
-    read_unverified(disk, path, store::load_usage).ok().map(|usage| usage.format)
 }
 
 pub(crate) fn read_unverified<T>(

@@ -4,8 +4,6 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use base::{Clock, SystemClock};
 
-use crate::Format;
-
 /// Settings of a backend.
 #[derive(Clone)]
 pub struct Options {
@@ -22,9 +20,6 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Whether commits are synced. `false` only for `--unsafe-no-fsync`.
     pub sync: bool,
-    /// The format to use, to which an existing file is converted when it is opened. By default, an
-    /// existing file keeps its format, and a new one gets the latest.
-    pub format: Option<Format>,
     /// Used to time commits.
     pub clock: Arc<dyn Clock>,
     /// Called on the backend thread with the duration of each commit.
@@ -48,7 +43,6 @@ impl Default for Options {
             buffer_bytes_max: 8 << 20,
             cache_bytes: 8 << 20,
             sync: true,
-            format: None,
             clock: Arc::new(SystemClock),
             on_commit: None,
             on_failure: None,
@@ -65,7 +59,6 @@ impl fmt::Debug for Options {
             .field("buffer_bytes_max", &self.buffer_bytes_max)
             .field("cache_bytes", &self.cache_bytes)
             .field("sync", &self.sync)
-            .field("format", &self.format)
             .finish_non_exhaustive()
     }
 }

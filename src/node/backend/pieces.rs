@@ -1,7 +1,7 @@
 //! Splits large revisions into pieces, and joins them again.
 //!
 //! redb never splits an entry: it leaves the rest of a page empty, or rounds the entry up to a power
-//! of two. Format 2 therefore cuts a large value wherever a page ends. The pieces are adjacent
+//! of two. The store therefore cuts a large value wherever a page ends. The pieces are adjacent
 //! entries of the key bucket's table. Each has this key, which sorts where the revision would:
 //!
 //! ```text
@@ -37,7 +37,7 @@ pub(crate) fn is_revision(bucket: Bucket, key: &[u8]) -> bool {
     bucket == Bucket::Key && key.len() == REVISION_BYTES
 }
 
-/// Whether format 2 stores a row of the key bucket with these lengths in pieces.
+/// Whether a row of the key bucket with these lengths is stored in pieces.
 pub(crate) const fn is_split(key: usize, value: usize) -> bool {
     key == REVISION_BYTES && value >= SPLIT_BYTES_MIN
 }

@@ -23,9 +23,12 @@ pub(crate) use self::{
     compact::CompactFailure,
     sizes::{Usage, load as load_usage},
 };
-pub use self::{loader::Loader, sizes::row_bytes};
+pub use self::{
+    loader::Loader,
+    sizes::{FORMAT, row_bytes},
+};
 use crate::{
-    BackendError, Bucket, Format, Options, Sizes,
+    BackendError, Bucket, Options, Sizes,
     error::from_io,
     layer::Layer,
     pieces::{self, ReadTable, StoredRows},
@@ -75,7 +78,7 @@ impl Store {
             // Create the database under a temporary name. An empty or partial file under the final
             // name is then always damage, never a fresh start.
             NewFile::make(&*disk, &new_path(path), options.cache_bytes, sync)?
-                .finish(Usage { format: options.format.unwrap_or_default(), ..Usage::default() })?;
+                .finish(Usage::default())?;
             disk.rename(&new_path(path), path).map_err(from_io)?;
         }
         let file = OpenFile::open(&*disk, path, cache_bytes, sync)?;
@@ -116,10 +119,6 @@ impl Store {
 
     pub(crate) fn sizes(&self) -> Sizes {
         self.sizes
-    }
-
-    pub(crate) const fn format(&self) -> Format {
-        self.file.usage.format
     }
 
     fn measure(&mut self) {

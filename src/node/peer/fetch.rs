@@ -168,23 +168,6 @@ impl Fetcher {
         self.ask(url, "/version", FetchRequest::get(limit)).await?.json()
     }
 
-    /// `GET /members/store-format`. Returns 1 for an earlier `etcd-node`, and `None` for stock etcd.
-    ///
-    /// # Errors
-    /// See [`FetchError`].
-    pub async fn store_format(
-        &self,
-        url: &str,
-        limit: Duration,
-    ) -> Result<Option<u64>, FetchError> {
-        match self.ask(url, "/members/store-format", FetchRequest::get(limit)).await {
-            Err(FetchError::Status { status: StatusCode::NOT_FOUND, .. }) => {
-                Ok(self.serves_lease_batches(url, limit).await?.then_some(1))
-            }
-            response => response?.json(),
-        }
-    }
-
     /// `GET /members/hashkv` at a revision (0: the peer's current one).
     ///
     /// # Errors

@@ -173,11 +173,8 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
             ))
         })?;
     }
-    if let Some((name, value)) = environment.iter().find(|(name, _)| name == "EM_STORE_FORMAT") {
-        let format = value.parse().ok().and_then(backend::Format::from_number);
-        let invalid =
-            || Refusal::invalid(format!("invalid value {value:?} for {name}: use 1 or 2"));
-        config.settings.backend.format = Some(format.ok_or_else(invalid)?);
+    if environment.iter().any(|(name, value)| name == "EM_STORE_FORMAT" && value != "2") {
+        notes.push("EM_STORE_FORMAT has no effect: the store is written in format 2".to_owned());
     }
     config.client_port.memory_bytes = client_port::memory_bytes(environment)?;
     config.settings.cores = cores::count(environment, &mut notes);

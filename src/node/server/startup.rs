@@ -19,7 +19,6 @@ mod join;
 mod log;
 mod restart;
 mod store;
-mod store_format;
 mod v2_data;
 mod verify;
 

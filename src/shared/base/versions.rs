@@ -28,28 +28,11 @@ pub enum NodeVersion {
 
 /// A server binary: stock etcd, or `etcd-node` with the version that it is compatible with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a line of `--version`")]
 pub struct Program {
     pub version: Version,
     /// Whether it is `etcd-node`.
     pub is_ours: bool,
-    /// Whether it is an `etcd-node` that also accepts the flags and feature gates of etcd 3.6 and
-    /// 3.7. Earlier builds report the same version, but do not.
-    pub reads_later_flags: bool,
-    /// Whether it is an `etcd-node` that has `--etcd-version`.
-    pub has_version_setting: bool,
-    /// Whether it is an `etcd-node` that converts data directories from and to stock etcd.
-    pub converts: bool,
 }
-
-/// The line in the output of `--version` that announces [`Program::reads_later_flags`].
-pub const LATER_FLAGS_LINE: &str = "Accepted Flags: etcd 3.5 to 3.7";
-
-/// The line in the output of `--version` that announces [`Program::has_version_setting`].
-pub const VERSION_SETTING_LINE: &str = "Selectable Versions: etcd 3.5 to 3.7";
-
-/// The line in the output of `--version` that announces [`Program::converts`].
-pub const CONVERSION_LINE: &str = "Converts Data Directories: etcd 3.3 to 3.7";
 
 /// The environment variable of `--etcd-version`. etcd reserves `ETCD_VERSION`.
 pub const VERSION_SETTING_VARIABLE: &str = "ETCD_ETCD_VERSION";
@@ -216,17 +199,6 @@ impl NodeVersion {
         }
     }
 
-    /// The version that the first builds with `--etcd-version` report.
-    #[must_use]
-    pub const fn first_reported(self) -> Version {
-        let patch = match self {
-            Self::V3_5 => 32,
-            Self::V3_6 => 14,
-            Self::V3_7 => 1,
-        };
-        Version { release: self.release(), patch }
-    }
-
     /// [`NodeVersion::version`] as text.
     #[must_use]
     pub const fn full(self) -> &'static str {
@@ -250,59 +222,31 @@ impl FromStr for NodeVersion {
 
 impl Program {
     /// This build's `etcd-node`, as version 3.5.
-    pub const OURS: Self = Self {
-        version: NodeVersion::V3_5.version(),
-        is_ours: true,
-        reads_later_flags: true,
-        has_version_setting: true,
-        converts: true,
-    };
+    pub const OURS: Self = Self { version: NodeVersion::V3_5.version(), is_ours: true };
 
-    /// This program when it follows `version`. A program without `--etcd-version` is unchanged.
+    /// This program when it follows `version`. Stock etcd is unchanged.
     #[must_use]
-    pub fn following(self, version: NodeVersion) -> Self {
-        let version =
-            if self.is_earlier_build() { version.first_reported() } else { version.version() };
-        if self.has_version_setting { Self { version, ..self } } else { self }
-    }
-
-    /// Whether it is an `etcd-node` that lacks [`ApplyFix::LearnerUpdate`] and
-    /// [`ApplyFix::NestedQuota`], whatever stock etcd of its version has.
-    #[must_use]
-    pub fn is_earlier_build(self) -> bool {
-        self.is_ours && self.version <= NodeVersion::nearest(self.release()).first_reported()
+    pub const fn following(self, version: NodeVersion) -> Self {
+        if self.is_ours { Self { version: version.version(), ..self } } else { self }
     }
 
     /// Returns stock etcd of this version.
     #[must_use]
     pub const fn stock(version: Version) -> Self {
-        Self {
-            version,
-            is_ours: false,
-            reads_later_flags: false,
-            has_version_setting: false,
-            converts: false,
-        }
+        Self { version, is_ours: false }
     }
 
-    /// Builds a program from a version such as `3.5.1`. An `etcd-node` counts as an earlier build.
+    /// Builds a program from a version such as `3.5.1`.
     #[must_use]
     pub fn parse(version: &str, is_ours: bool) -> Option<Self> {
-        Some(Self { is_ours, ..Self::stock(Version::parse(version)?) })
+        Some(Self { version: Version::parse(version)?, is_ours })
     }
 
     /// Parses the output of `--version`.
     #[must_use]
     pub fn from_version_output(text: &str) -> Option<Self> {
         let after = |mark: &str| text.lines().find_map(|line| line.trim().strip_prefix(mark));
-        let is_ours = after("etcd-node Version:").is_some();
-        let program = Self::parse(after("etcd Version:")?.trim(), is_ours)?;
-        Some(Self {
-            reads_later_flags: is_ours && after(LATER_FLAGS_LINE).is_some(),
-            has_version_setting: is_ours && after(VERSION_SETTING_LINE).is_some(),
-            converts: is_ours && after(CONVERSION_LINE).is_some(),
-            ..program
-        })
+        Self::parse(after("etcd Version:")?.trim(), after("etcd-node Version:").is_some())
     }
 
     #[must_use]
@@ -359,15 +303,8 @@ mod tests {
         assert_eq!(shown("3.3.10+git").as_deref(), Some("3.3.10"));
         assert_eq!(shown("3.5").as_deref(), Some("3.5.0"));
         assert_eq!([shown("3"), shown("unknown")], [None, None]);
-        let earlier = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\n";
-        assert_eq!(Program::from_version_output(earlier), Program::parse("3.5.21", true));
-        let later =
-            Program::from_version_output(&format!("{earlier}{LATER_FLAGS_LINE}\n")).unwrap();
-        assert!(later.reads_later_flags && !later.has_version_setting);
-        let ours =
-            format!("{earlier}{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\n")
-                .replace("21", "37");
-        assert_eq!(Program::from_version_output(&ours), Some(Program::OURS));
+        let ours = "etcd Version: 3.5.37\netcd-node Version: 2.0.0\n";
+        assert_eq!(Program::from_version_output(ours), Some(Program::OURS));
         let stock = Program::from_version_output("etcd Version: 3.4.23\nGit SHA: x\n").unwrap();
         assert_eq!(stock.to_string(), "etcd 3.4.23");
         assert_eq!(Program::from_version_output("etcdctl version: 3.5.1"), None);

@@ -72,7 +72,7 @@ pub(super) async fn add_conversions(
         let binary = converter(settings, programs, &node.name, (&next, user), asks).await;
         let program = programs.program(user, asks, &binary).await;
         if let Some(facts) = &mut observed.compatibility {
-            facts.converts = program.is_some_and(|it| it.converts);
+            facts.converts = program.is_some_and(|it| it.is_ours);
         }
     }
 }

@@ -31,7 +31,7 @@ pub struct HostFacts {
     pub members: Fact<Vec<Member>>,
     /// Details of the same nodes, for `status`.
     pub reports: Vec<MemberReport>,
-    /// Their recent history and links, by node. Older agents send none.
+    /// Their recent history and links, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub vitals: BTreeMap<String, Vitals>,
     /// Whether the agent is working on a backup, which may read a member's whole database.
@@ -49,7 +49,7 @@ pub struct HostFacts {
     /// The state of the rebuild kit, by backup destination.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kits: BTreeMap<String, KitReport>,
-    /// The epoch and the last revision that the agent has stored in deltas. Older agents send none.
+    /// The epoch and the last revision that the agent has stored in deltas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded: Option<(u64, i64)>,
     /// Warnings about the agent's delta recorder.
@@ -68,7 +68,7 @@ pub struct HostFacts {
     #[serde(default)]
     #[serde(rename = "trouble")]
     pub warnings: Vec<String>,
-    /// The same warnings with their codes. Older agents send none.
+    /// The same warnings with their codes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
     /// The agent's background tasks that have missed their deadlines.
@@ -146,7 +146,7 @@ pub struct KitReport {
     /// Whether it is a directory on the host's root or data file system.
     pub is_on_host: bool,
     pub failure: Option<String>,
-    /// The stock etcd of the host's nodes. Older agents send none.
+    /// The stock etcd of the host's nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binaries: Vec<BinaryReport>,
 }
@@ -176,7 +176,7 @@ pub struct MemberReport {
     pub name: String,
     /// Member id in hexadecimal; absent until the member has been seen.
     pub id: Option<String>,
-    /// The host that runs the node; absent in the reports of older agents.
+    /// The host that runs the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
     /// Failure domain, if the spec names one.
@@ -226,7 +226,7 @@ pub struct MemberReport {
     pub fsync_ms: Option<u64>,
     /// etcd server version.
     pub version: Option<String>,
-    /// `etcd-node`, or `etcd` for stock etcd; absent while it does not answer, and for older agents.
+    /// `etcd-node`, or `etcd` for stock etcd; absent while it does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<String>,
     /// Alarms and errors from the member's status response.

@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-use base::{flags, versions::Program};
+use base::versions::Program;
 use parking_lot::Mutex;
 use plan::{DataFormat, Fact, NodeObservation, Process};
-use spec::{Allow, ClusterSpec, NodeSpec};
+use spec::{Allow, ClusterSpec};
 use supervise::{
     child::{self, Account},
     discover::version_in,
@@ -84,11 +84,8 @@ impl Programs {
                 if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user
                     && run.launch.etcd_version() == spec.etcd_version)
             {
-                if depends_on_build(node, observed) && permitted().is_ok() {
-                    let answer = self.ask(spec.user.as_deref(), asks, &binary).await;
-                    observed.reads_later_flags =
-                        answer.known().map(|it| it.program.reads_later_flags);
-                }
+                let format = observed.compatibility.as_ref().and_then(|it| it.format);
+                observed.reads_later_flags = (format == Some(DataFormat::EtcdNode)).then_some(true);
                 continue;
             }
             // The cached version may come from another user, so check separately that this one
@@ -99,15 +96,14 @@ impl Programs {
                 (Ok(()), Err(error)) => Fact::Unknown(error.to_string()),
                 (Ok(()), Ok(_)) => self.ask(spec.user.as_deref(), asks, &binary).await,
             };
-            let ours = version_info.known().filter(|it| it.program.is_ours);
-            observed.reads_later_flags = ours.map(|it| it.program.reads_later_flags);
-            observed.has_version_setting = ours.is_some_and(|it| it.program.has_version_setting);
             (observed.program, observed.is_program_ours) = match version_info {
                 Fact::Known(version_info) => {
                     (Fact::Known(version_info.version), version_info.program.is_ours)
                 }
                 Fact::Unknown(why) => (Fact::Unknown(why), false),
             };
+            observed.reads_later_flags = observed.is_program_ours.then_some(true);
+            observed.has_version_setting = observed.is_program_ours;
         }
     }
 
@@ -193,13 +189,6 @@ impl Programs {
     }
 }
 
-/// Whether a running node is `etcd-node`, and has a setting that only its later builds read.
-/// The version that it reports to clients does not identify the build.
-fn depends_on_build(node: &NodeSpec, observed: &NodeObservation) -> bool {
-    observed.compatibility.as_ref().is_some_and(|it| it.format == Some(DataFormat::EtcdNode))
-        && node.flags.keys().any(|name| flags::find(name).is_none())
-}
-
 fn attributes_ns(path: &Path) -> i128 {
     let found = fs::metadata(path);
     found.map_or(0, |it| i128::from(it.ctime()) * 1_000_000_000 + i128::from(it.ctime_nsec()))
@@ -226,8 +215,6 @@ mod tests {
         assert_eq!(parse_version(real), version_info("3.4.23", false));
         let ours = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\nImplementation: Rust\n";
         assert_eq!(parse_version(ours), version_info("3.5.21", true));
-        let later = format!("{ours}{}\n", base::versions::LATER_FLAGS_LINE);
-        assert!(parse_version(&later).unwrap().program.reads_later_flags);
         assert_eq!(parse_version("etcdctl version: 3.5.1"), None);
         assert_eq!(parse_version("etcd Version: unknown"), None);
     }

@@ -66,7 +66,7 @@ pub enum AdvisedCommand {
 }
 
 impl AdvisedCommand {
-    /// Reads a command line, as older agents send it and as messages quote it.
+    /// Reads a command line, as messages quote it.
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         shlex::split(line.strip_prefix("etcd-manager ")?).map(Self::Received)

@@ -217,11 +217,12 @@ impl StoppedNode {
             claim: header.map(|header| header.claim),
             is_stock: self.stock_voters.is_some(),
         };
-        // An older `etcd-node` cannot skip the keys.
-        let quick =
-            self.is_replaced.then(|| child::inspect_without_keys(&self.inspector, &self.paths));
-        let full = || child::inspect(&self.inspector, data_dir, wal_dir.as_deref());
-        match quick.and_then(Result::ok).map_or_else(full, Ok) {
+        let inspected = if self.is_replaced {
+            child::inspect_without_keys(&self.inspector, &self.paths)
+        } else {
+            child::inspect(&self.inspector, data_dir, wal_dir.as_deref())
+        };
+        match inspected {
             Ok(document) if self.is_divergent => outvoted(evidence::evaluate(&document, own)),
             Ok(document) => evidence::evaluate(&document, own),
             Err(error) => {

@@ -16,9 +16,9 @@ use std::{
     time::Duration,
 };
 
-use base::{limits::scan_time, v2::V2Keys, versions::Program};
+use base::{limits::scan_time, v2::V2Keys};
 use client::ClientError;
-use control::recovery::{Recovery, STOCK_VERSION};
+use control::recovery::Recovery;
 use disk::{Disk, Open, RealDisk};
 use nix::libc::SIGKILL;
 use serde::Deserialize;
@@ -55,29 +55,12 @@ const NAME: &str = "--name=verify";
 pub(crate) const DISCARD_V2_KEYS: &str = "--discard-v2-keys";
 const KEY: &[u8] = b"etcd-manager/recovery";
 
-/// The member rejects every request, and waiting does not help.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the data holds a CORRUPT alarm, which older agents cannot clear. Upgrade etcd-manager on every host, or restore an earlier backup"
-)]
-struct CorruptAlarm;
-
-/// Whether the `etcd-node` next to the manager is an earlier build, as after a rollback of that
-/// program alone. Its `restore` lacks the newer flags.
-pub(crate) async fn has_earlier_node(host: &Host) -> bool {
-    let program = Binary::InTree.resolve(&host.settings.manager);
-    host.programs.program(None, true, &program).await.is_some_and(Program::is_earlier_build)
-}
-
 /// The paths of a temporary member.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "switches of `etcd-node restore`")]
 pub(crate) struct ScratchMember {
     program: PathBuf,
     /// `None` runs `program` as the agent's user, on `socket`.
     server: Option<Server>,
-    /// Whether the snapshot's alarms are cleared, as a restore by these agents would clear them.
-    clears_alarms: bool,
     discards_v2_keys: bool,
     /// Whether authentication is turned off, so that the keys can be read without credentials.
     disables_auth: bool,
@@ -110,7 +93,6 @@ impl ScratchMember {
         Self {
             program: Binary::InTree.resolve(&host.settings.manager),
             server: None,
-            clears_alarms: host.control.state().group.understands(STOCK_VERSION),
             discards_v2_keys: abandons_v2_keys(host),
             disables_auth: false,
             restore_flags: Vec::new(),
@@ -130,22 +112,17 @@ impl ScratchMember {
     /// Prepares the test of a recovery image. It shares the import of this host's new members, and
     /// leaves the disk to them. A backup's test syncs instead, so that a large write-back does not
     /// stall the running node.
-    pub(crate) async fn in_recovery(self, host: &Host, cache_flag: Option<String>) -> Self {
-        if has_earlier_node(host).await {
-            return self;
-        }
+    pub(crate) fn in_recovery(self, cache_flag: Option<String>) -> Self {
         let restore_flags = cache_flag.into_iter().chain(["--unsafe-no-fsync".to_owned()]);
         Self { restore_flags: restore_flags.collect(), ..self }
     }
 
     /// Prepares the test of an image next to a running node.
-    pub(crate) async fn in_preparation(
+    pub(crate) fn in_preparation(
         self,
-        host: &Host,
         cache_flag: Option<String>,
         cancellation: &Cancellation,
     ) -> Self {
-        let cache_flag = if has_earlier_node(host).await { None } else { cache_flag };
         Self {
             restore_flags: Vec::from_iter(cache_flag),
             cancellation: cancellation.clone(),
@@ -208,11 +185,11 @@ impl ScratchMember {
             format!("--data-dir={}", self.restored_dir().display()),
             format!("--initial-cluster=verify={PEER_URL}"),
             format!("--initial-advertise-peer-urls={PEER_URL}"),
+            "--clear-alarms".to_owned(),
             snapshot.display().to_string(),
         ];
         restore.extend(self.server.as_ref().and_then(Server::restore_flag));
         restore.extend_from_slice(&self.restore_flags);
-        restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
         let result = watched_tool::run(
@@ -295,9 +272,6 @@ impl ScratchMember {
             let answer = timeout(ANSWER_MAX, write_and_read(socket)).await;
             let answer = answer.unwrap_or_else(|_elapsed| Err("no response".into()));
             let Err(reason) = answer else { return Ok(()) };
-            if reason.is::<CorruptAlarm>() {
-                return Err(io::Error::other(reason));
-            }
             if let Some(status) = node.try_wait()? {
                 let killed = status.signal() == Some(SIGKILL);
                 let kind = if killed { io::ErrorKind::Interrupted } else { io::ErrorKind::Other };
@@ -346,20 +320,7 @@ fn answered<T>(answer: Result<T, Status>) -> Result<(), BoxError> {
             | Code::Unauthenticated
             | Code::PermissionDenied
             | Code::ResourceExhausted => Ok(()),
-            Code::DataLoss => Err(CorruptAlarm.into()),
             _ => Err(status.message().into()),
         },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_corrupt_alarm_ends_the_wait_for_the_member() {
-        let is_final = |status| answered::<()>(Err(status)).unwrap_err().is::<CorruptAlarm>();
-        assert!(is_final(Status::data_loss("etcdserver: corrupt cluster")));
-        assert!(!is_final(Status::unavailable("etcdserver: no leader")));
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use base::{Clock, ErrorChain, flags::parse_bool, versions::Program};
 use plan::DataFormat;
-use spec::{Binary, DataPaths};
+use spec::DataPaths;
 use supervise::{
     NodeDir, Record, ShimConfig,
     child::{self, Account},
@@ -61,8 +61,7 @@ pub(super) async fn convert(host: &Arc<Host>, config: &ShimConfig) -> Result<Str
     let runs = (launch.binary.as_path(), launch.user.as_deref());
     let program = compatibility::converter(&host.settings, &host.programs, name, runs, true).await;
     let mut arguments = arguments(next, &paths);
-    // Another `etcd-node` may be too old for this flag.
-    if next.is_ours && program == Binary::InTree.resolve(&host.settings.manager) {
+    if next.is_ours {
         let quota = launch.environment.get("ETCD_QUOTA_BACKEND_BYTES");
         let quota = quota.map_or(Some(0), |bytes| bytes.parse::<i64>().ok());
         arguments.extend(quota.map(|bytes| format!("--quota-backend-bytes={bytes}")));

@@ -23,13 +23,6 @@ const MIGRATE: &str = "on the current version with `enable-v2 = true`, run `etcd
 pub(crate) fn v2_data_is_not_left_behind(case: &CheckInput<'_>) -> Vec<Note> {
     let evaluate = |node: &NodeObservation| {
         let next = node.next_program()?;
-        if next.is_ours && !node.has_version_setting && is_on(flag(case, node, "enable-v2")) {
-            let host = &case.spec.node(&node.name)?.host;
-            let text =
-                format!("the `etcd-node` on {host} is an earlier build, which has no API v2");
-            let remedy = "install this release of etcd-manager on that host, or remove `enable-v2`";
-            return Some(refused(Some(&node.name), text, remedy));
-        }
         let last = node.version()?.release;
         if !next.is_ours && next.can(Capability::ApiV2) {
             let is_disabled_by_default =
@@ -88,8 +81,6 @@ fn keys_remain(case: &CheckInput<'_>, node: &NodeObservation, next: Program) -> 
         }
         let abandon = format!("to abandon them instead, set `v2-deprecation = \"{SKIP_CHECK}\"`");
         (format!("etcd {} has no API v2", next.release()), format!("{MIGRATE}; {abandon}"))
-    } else if !node.has_version_setting {
-        (format!("this build of {next} has no API v2"), MIGRATE.to_owned())
     } else if node.has_auth || !found.accounts.is_empty() {
         let cause = "`etcd-node` does not serve them in a cluster with authentication or v2 users";
         (cause.to_owned(), MIGRATE.to_owned())

@@ -41,14 +41,14 @@ fn wants(fixture: &mut PlanFixture, version: Option<NodeVersion>) {
             Some(Process::Running(run)) if run.launch.etcd_version() == version);
         observed.program =
             if is_asked { Fact::Known(V3_5.full().to_owned()) } else { program_not_asked() };
-        (observed.is_program_ours, observed.has_version_setting) = (is_asked, is_asked);
+        observed.is_program_ours = is_asked;
     }
 }
 
 fn wants_stock(fixture: &mut PlanFixture, version: &str) {
     for observed in &mut fixture.observation.nodes {
         observed.program = Fact::Known(version.to_owned());
-        (observed.is_program_ours, observed.has_version_setting) = (false, false);
+        observed.is_program_ours = false;
     }
     fixture.spec.nodes.iter_mut().for_each(|node| node.binary = Binary::Path("/opt/etcd".into()));
 }
@@ -63,7 +63,7 @@ fn stock_to_ours(running: NodeVersion, desired: Option<NodeVersion>) -> PlanFixt
             run.launch.binary = "/opt/etcd".into();
         }
         observed.program = Fact::Known(V3_5.full().to_owned());
-        (observed.is_program_ours, observed.has_version_setting) = (true, true);
+        observed.is_program_ours = true;
     }
     fixture
 }
@@ -232,16 +232,7 @@ fn a_stock_binary_must_have_the_version_of_the_key() {
 }
 
 #[test]
-fn an_etcd_node_without_the_setting_runs_only_3_5() {
-    for (running, desired, is_refused) in
-        [(V3_5, Some(V3_6), true), (V3_7, None, true), (V3_5, None, false)]
-    {
-        let mut fixture = fixture(running, desired);
-        fixture.observed_mut("n2").has_version_setting = false;
-        let refusals = fixture.converge().notes_of(NoteKind::Refused);
-        assert_eq!(refusals.contains("on 127.0.0.1 is too old"), is_refused, "{refusals}");
-        assert_eq!(refusals.is_empty(), !is_refused, "{refusals}");
-    }
+fn a_member_on_an_early_patch_release_delays_the_upgrade() {
     let mut earlier = fixture(V3_5, Some(V3_6));
     earlier.status("n3").version = "3.5.21".to_owned();
     assert_refused(&earlier, "apply with the version left at 3.5");
@@ -251,7 +242,7 @@ fn an_etcd_node_without_the_setting_runs_only_3_5() {
 fn a_change_is_refused_if_the_binary_cannot_be_asked() {
     let mut fixture = fixture(V3_5, Some(V3_7));
     fixture.observed_mut("n2").program = Fact::Unknown("permission denied".to_owned());
-    fixture.observed_mut("n2").has_version_setting = false;
+    fixture.observed_mut("n2").is_program_ours = false;
     assert_refused(&fixture, "permission denied");
 }
 

@@ -266,10 +266,6 @@ fn a_switch_keeps_v2_keys_if_etcd_node_will_serve_them() {
     let switch = |change: fn(&mut PlanFixture)| {
         let mut fixture = fixture(3, "3.5.33", OURS);
         with_v2(&mut fixture, 1, 3);
-        fixture
-            .names()
-            .iter()
-            .for_each(|name| fixture.observed_mut(name).has_version_setting = true);
         fixture.edit("enable-v2", "true");
         change(&mut fixture);
         fixture
@@ -278,10 +274,6 @@ fn a_switch_keeps_v2_keys_if_etcd_node_will_serve_them() {
     assert!(!plan.is_refused() && !plan.steps.is_empty(), "{:?}", plan.notes);
     assert_refused(&switch(|it| it.edit("enable-v2", "false")), "`enable-v2 = true` in the spec");
     assert_refused(&switch(|it| it.observed_mut("n2").has_auth = true), "with authentication");
-    assert_refused(
-        &switch(|it| it.observed_mut("n2").has_version_setting = false),
-        "is an earlier build",
-    );
 }
 
 #[test]

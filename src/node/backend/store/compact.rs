@@ -1,6 +1,5 @@
 //! Defragmentation: copies all rows to a new file and renames it over the old one. Existing readers
-//! keep using the old file, whose space is freed with the last of them. A change of format works the
-//! same way.
+//! keep using the old file, whose space is freed with the last of them.
 
 use std::{
     io,
@@ -13,8 +12,7 @@ use disk::{Disk, Open};
 
 use super::{Loader, OpenFile, Store, remove_if_there};
 use crate::{
-    Bucket, Format, InspectError, Inspection, Visit, error::from_io, footprint::Footprint,
-    inspection, layer::Layer,
+    Bucket, InspectError, Inspection, Visit, error::from_io, footprint::Footprint, inspection,
 };
 
 /// The state after a failed defragmentation.
@@ -31,32 +29,11 @@ impl Store {
     /// Replaces the file with a compact copy of the committed rows. Keeps the old file if the copy
     /// is not smaller, which can happen without fragmentation.
     pub(crate) fn compact(&mut self) -> Result<(), CompactFailure> {
-        self.rewrite(self.format(), self.sizes.total_bytes)
-    }
-
-    /// Changes the format. Existing rows are valid in format 2, so only removing pieces needs a copy.
-    pub(crate) fn convert(&mut self, format: Format) -> Result<(), redb::Error> {
-        if format == self.format() {
-            return Ok(());
-        }
-        tracing::info!(from = %self.format(), to = %format, "changing the store format");
-        if self.file.usage.pieces == 0 {
-            self.file.usage.format = format;
-            return self.commit(&Layer::default());
-        }
-        self.rewrite(format, u64::MAX).map_err(|failure| match failure {
-            CompactFailure::Kept(error) | CompactFailure::Unknown(error) => error,
-            CompactFailure::Damaged(what) => redb::Error::Corrupted(what),
-        })
-    }
-
-    /// Replaces the file with a copy, if that is smaller than `limit_bytes`.
-    fn rewrite(&mut self, format: Format, limit_bytes: u64) -> Result<(), CompactFailure> {
         let copy_path = copy_path(&self.path);
         let copied = self
-            .verified_copy(&copy_path, format)
+            .verified_copy(&copy_path)
             .and_then(|in_use| self.size_of(&copy_path, in_use).map_err(CompactFailure::Kept));
-        if !copied.as_ref().is_ok_and(|bytes| *bytes < limit_bytes) {
+        if !copied.as_ref().is_ok_and(|bytes| *bytes < self.sizes.total_bytes) {
             // Best effort: the next open removes it anyway.
             if let Err(error) = remove_leftover(&*self.disk, &self.path) {
                 tracing::warn!(%error, "cannot remove the temporary file of a defragmentation");
@@ -76,14 +53,13 @@ impl Store {
 
     /// Copies the rows while another thread verifies the file. The copy gives damaged rows valid
     /// checksums, so it must not be used after an error.
-    fn verified_copy(&self, path: &Path, format: Format) -> Result<u64, CompactFailure> {
+    fn verified_copy(&self, path: &Path) -> Result<u64, CompactFailure> {
         let verify = || Inspection::open(&*self.disk, &self.path);
         let (copied, verified) = thread::scope(|scope| {
             let verifier = thread::Builder::new().name("backend-verify".to_owned());
             let verifier = verifier.spawn_scoped(scope, verify).ok();
             let copied = inspection::read_unverified(&*self.disk, &self.path, |source| {
-                Ok(self
-                    .copy_to(path, format, |bucket, visit| inspection::scan(source, bucket, visit)))
+                Ok(self.copy_to(path, |bucket, visit| inspection::scan(source, bucket, visit)))
             });
             (copied, verifier.and_then(|it| it.join().ok()).unwrap_or_else(verify))
         });
@@ -93,7 +69,7 @@ impl Store {
         })?;
         // Only an inspection can read a file that needs repair.
         let copied = copied.unwrap_or_else(|_| {
-            self.copy_to(path, format, |bucket, visit| {
+            self.copy_to(path, |bucket, visit| {
                 source.scan(bucket, visit).map_err(|error| from_io(io::Error::other(error)))
             })
         });
@@ -110,11 +86,10 @@ impl Store {
     fn copy_to(
         &self,
         path: &Path,
-        format: Format,
         scan: impl Fn(Bucket, &mut Visit<'_>) -> Result<(), redb::Error>,
     ) -> Result<u64, redb::Error> {
         remove_leftover(&*self.disk, &self.path)?;
-        let mut copy = Loader::start(&*self.disk, path, format, self.sync)?;
+        let mut copy = Loader::start(&*self.disk, path, self.sync)?;
         for bucket in Bucket::ALL {
             let mut written = Ok(());
             scan(bucket, &mut |key, value| {

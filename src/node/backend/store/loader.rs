@@ -14,7 +14,7 @@ use std::{
 use disk::Disk;
 
 use super::{NewFile, rows::RowWriter, sizes::Usage};
-use crate::{BackendError, Bucket, Format, Options, error::from_io, pieces::Row};
+use crate::{BackendError, Bucket, Options, error::from_io, pieces::Row};
 
 /// The size of a transaction. Its pages must fit redb's write buffer, which is half of the cache.
 const CHUNK_BYTES: usize = 2 << 20;
@@ -41,12 +41,12 @@ struct Chunk {
 }
 
 impl Loader {
-    /// Creates the file, which must not exist. Uses only `format` and `sync` of the options.
+    /// Creates the file, which must not exist. Uses only `sync` of the options.
     ///
     /// # Errors
     /// `Open`.
     pub fn create(disk: &dyn Disk, path: &Path, options: &Options) -> Result<Self, BackendError> {
-        Self::start(disk, path, options.format.unwrap_or_default(), options.sync)
+        Self::start(disk, path, options.sync)
             .map_err(|source| BackendError::Open { path: path.into(), source: Arc::new(source) })
     }
 
@@ -66,16 +66,11 @@ impl Loader {
         self.complete().map(drop).map_err(|error| BackendError::Load(Arc::new(error)))
     }
 
-    pub(super) fn start(
-        disk: &dyn Disk,
-        path: &Path,
-        format: Format,
-        sync: bool,
-    ) -> Result<Self, redb::Error> {
+    pub(super) fn start(disk: &dyn Disk, path: &Path, sync: bool) -> Result<Self, redb::Error> {
         let file = NewFile::make(disk, path, CACHE_BYTES, sync)?;
         let (chunks, received) = sync_channel(1);
         let writer = thread::Builder::new().name("backend-load".to_owned());
-        let writer = writer.spawn(move || write(file, format, &received))?;
+        let writer = writer.spawn(move || write(file, &received))?;
         Ok(Self {
             chunk: Chunk::new(Bucket::Alarm, 0),
             chunks: Some(chunks),
@@ -152,12 +147,8 @@ impl Chunk {
     }
 }
 
-fn write(
-    file: NewFile,
-    format: Format,
-    chunks: &Receiver<Option<Chunk>>,
-) -> Result<Usage, redb::Error> {
-    let mut usage = Usage { format, ..Usage::default() };
+fn write(file: NewFile, chunks: &Receiver<Option<Chunk>>) -> Result<Usage, redb::Error> {
+    let mut usage = Usage::default();
     thread::scope(|scope| {
         let (file, (request_sync, requests)) = (&file, sync_channel(1));
         let syncer = thread::Builder::new().name("backend-sync".to_owned());

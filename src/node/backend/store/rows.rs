@@ -1,4 +1,4 @@
-//! Writes rows to a bucket's table in the store's format, and keeps the store's counters current.
+//! Writes rows to a bucket's table, and keeps the store's counters current.
 
 use std::ops::Bound;
 
@@ -6,7 +6,7 @@ use redb::{ReadableTable, Table, WriteTransaction};
 
 use super::{sizes::Usage, table};
 use crate::{
-    Bucket, Format,
+    Bucket,
     layer::BucketLayer,
     pieces::{self, Row},
 };
@@ -124,7 +124,7 @@ fn encode(
         let what = format!("a key of {} bytes in the key bucket is not a revision", key.len());
         return Err(redb::Error::Corrupted(what));
     }
-    let may_split = bucket == Bucket::Key && usage.format == Format::V2;
+    let may_split = bucket == Bucket::Key;
     if !(may_split && pieces::is_split(key.len(), value.len())) {
         if may_split {
             usage.last_leaf.push(key.len() + value.len());

@@ -5,10 +5,11 @@ use redb::{
     Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction,
 };
 
-use crate::{
-    Format,
-    pieces::{self, LastLeaf},
-};
+use crate::pieces::{self, LastLeaf};
+
+/// The format in which a store is written. Format 1 has no pieces, so its rows are valid in this one,
+/// and the next commit converts the file. See docs/etcd-node/store-format.md.
+pub const FORMAT: u64 = 2;
 
 const TABLE: TableDefinition<'static, &str, u64> = TableDefinition::new("backend");
 
@@ -19,11 +20,9 @@ const ROW_HEADER_BYTES: u64 = 8;
 /// A leaf that fits at least this many rows is treated as full.
 const ROWS_PER_LEAF_MANY: u64 = 16;
 
-/// The store's format and counters.
+/// The store's counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Usage {
-    /// The format of new rows.
-    pub(crate) format: Format,
     /// The space that the rows need.
     pub(crate) in_use_bytes: u64,
     /// The number of rows that are stored in pieces, and of their pieces.
@@ -55,7 +54,7 @@ impl Usage {
     }
 }
 
-/// Estimates the space that a row with these lengths needs in the latest format.
+/// Estimates the space that a row with these lengths needs.
 #[must_use]
 pub fn row_bytes(key: usize, value: usize) -> u64 {
     if pieces::is_split(key, value) { split_bytes(value) } else { entry_bytes(key, value) }
@@ -94,29 +93,23 @@ pub(crate) fn load(database: &Database) -> Result<Usage, redb::Error> {
             .map(|number| number.value())
             .ok_or_else(|| redb::Error::Corrupted(format!("{name} is missing")))
     };
-    let known = |format: u64| {
-        Format::from_number(format).ok_or_else(|| {
-            redb::Error::Corrupted(format!(
-                "the file has format {format}; this version reads 1 and 2"
-            ))
-        })
+    let (split_rows, pieces) = match number("format")? {
+        1 => (0, 0),
+        FORMAT => (number("split_rows")?, number("pieces")?),
+        other => {
+            let what = format!("the file has format {other}; this version reads 1 and 2");
+            return Err(redb::Error::Corrupted(what));
+        }
     };
-    let (split_rows, pieces) = match known(number("format")?)? {
-        Format::V1 => (0, 0),
-        Format::V2 => (number("split_rows")?, number("pieces")?),
-    };
-    let format = table.get("write_format")?.map_or(Ok(Format::V1), |it| known(it.value()))?;
     let in_use_bytes = number("in_use_bytes")?;
-    Ok(Usage { format, in_use_bytes, split_rows, pieces, last_leaf: LastLeaf::default() })
+    Ok(Usage { in_use_bytes, split_rows, pieces, last_leaf: LastLeaf::default() })
 }
 
-/// Writes the table. `format` is what a reader must know, so earlier builds can open any file that
-/// has no pieces.
 pub(super) fn save(transaction: &WriteTransaction, usage: Usage) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(TABLE)?;
-    let required = if usage.pieces == 0 { Format::V1 } else { Format::V2 };
-    table.insert("format", required.number())?;
-    table.insert("write_format", usage.format.number())?;
+    table.insert("format", FORMAT)?;
+    // Without it, release 1.3 would write new rows in format 1.
+    table.insert("write_format", FORMAT)?;
     table.insert("in_use_bytes", usage.in_use_bytes)?;
     table.insert("split_rows", usage.split_rows)?;
     table.insert("pieces", usage.pieces)?;

@@ -1,4 +1,4 @@
-//! Values in pieces, changes of format, and the loader.
+//! Values in pieces, stores of format 1, and the loader.
 
 use std::{ops::Bound, path::Path, sync::Arc};
 
@@ -8,13 +8,8 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{PATH, Rows, all_rows, empty_disk, open, patient, put, revision};
 use crate::{
-    Backend, Bucket, Format, Inspection, Loader, Options, WriteBatch, format_of, storage::Storage,
-    store::table,
+    Backend, Bucket, Inspection, Loader, Options, WriteBatch, storage::Storage, store::table,
 };
-
-fn with(format: Format) -> Options {
-    Options { format: Some(format), ..patient() }
-}
 
 /// Revisions with values of `min` to `max` bytes, and about `total` bytes in all.
 fn rows(min: usize, max: usize, total: usize) -> Rows {
@@ -26,17 +21,17 @@ fn rows(min: usize, max: usize, total: usize) -> Rows {
     (0..2 * total / (min + max)).map(row).collect()
 }
 
-fn load(disk: &SimDisk, rows: &Rows, format: Format) -> Result<(), crate::BackendError> {
-    let mut loader = Loader::create(disk, Path::new(PATH), &with(format))?;
+fn load(disk: &SimDisk, rows: &Rows) -> Result<(), crate::BackendError> {
+    let mut loader = Loader::create(disk, Path::new(PATH), &patient())?;
     for ((bucket, key), value) in rows {
         loader.put(*bucket, key, value)?;
     }
     loader.finish()
 }
 
-fn loaded(rows: &Rows, format: Format) -> SimDisk {
+fn loaded(rows: &Rows) -> SimDisk {
     let disk = empty_disk();
-    load(&disk, rows, format).unwrap();
+    load(&disk, rows).unwrap();
     disk.sync_dir(Path::new("/kv")).unwrap();
     disk
 }
@@ -46,15 +41,22 @@ fn raw(disk: &SimDisk) -> Database {
     Database::builder().create_with_backend(Storage::new(file, true)).unwrap()
 }
 
-/// The key bucket as a build that knows only format 1 reads it. `None` if it refuses the file.
-fn read_as_format_1(disk: &SimDisk) -> Option<Rows> {
-    let database = raw(disk);
-    let transaction = database.begin_read().unwrap();
-    let own = transaction.open_table(TableDefinition::<&str, u64>::new("backend")).unwrap();
-    let keys = transaction.open_table(table(Bucket::Key)).unwrap();
-    let entries = keys.iter().unwrap().map(Result::unwrap);
-    let rows = entries.map(|(key, it)| ((Bucket::Key, key.value().to_vec()), it.value().to_vec()));
-    (own.get("format").unwrap()?.value() == 1).then(|| rows.collect())
+const OWN_TABLE: TableDefinition<'static, &str, u64> = TableDefinition::new("backend");
+
+/// A store whose revisions are not split, whatever their length.
+fn in_format_1(rows: &Rows) -> SimDisk {
+    let disk = loaded(&Rows::new());
+    let database = raw(&disk);
+    let transaction = database.begin_write().unwrap();
+    for ((bucket, key), value) in rows {
+        transaction.open_table(table(*bucket)).unwrap().insert(&key[..], &value[..]).unwrap();
+    }
+    let mut own = transaction.open_table(OWN_TABLE).unwrap();
+    own.retain(|name, _| name == "in_use_bytes").unwrap();
+    own.insert("format", 1).unwrap();
+    drop(own);
+    transaction.commit().unwrap();
+    disk
 }
 
 #[test]
@@ -108,62 +110,56 @@ fn the_space_of_deleted_pieces_is_reused() {
 }
 
 #[test]
-fn a_store_keeps_format_1_until_it_is_changed_and_can_return_to_it() {
+fn a_store_of_format_1_is_converted_by_its_next_commit() {
     let mut rows = rows(100, 9000, 400_000);
-    let disk = loaded(&rows, Format::V1);
+    let disk = in_format_1(&rows);
     let backend = open(&disk, patient()).unwrap();
-    backend.write(put(Bucket::Key, &revision(1000), &[1; 5000])).unwrap();
-    rows.insert((Bucket::Key, revision(1000)), vec![1; 5000]);
-    backend.defragment().unwrap();
+    // The first replaces a row of format 1.
+    for key in [revision(1), revision(1000)] {
+        backend.write(put(Bucket::Key, &key, &[1; 5000])).unwrap();
+        rows.insert((Bucket::Key, key), vec![1; 5000]);
+    }
     backend.close().unwrap();
-    assert!(read_as_format_1(&disk).as_ref() == Some(&rows));
-
-    open(&disk, with(Format::V2)).unwrap().close().unwrap();
-    assert_eq!(format_of(&disk, Path::new(PATH)), Some(Format::V2));
-    let backend = open(&disk, patient()).unwrap();
-    backend.write(put(Bucket::Key, &revision(1000), &[1; 5000])).unwrap();
-    backend.close().unwrap();
-    assert!(read_as_format_1(&disk).is_none());
     let extent = Inspection::open(&disk, Path::new(PATH)).unwrap().extent(Bucket::Key).unwrap();
     assert_eq!(extent, (rows.len() as u64, Some(revision(1000))));
+    assert!(all_rows(&open(&disk, patient()).unwrap()) == rows);
 
-    open(&disk, with(Format::V1)).unwrap().close().unwrap();
-    assert!(read_as_format_1(&disk) == Some(rows));
+    let database = raw(&disk);
+    let own = database.begin_read().unwrap().open_table(OWN_TABLE).unwrap();
+    for name in ["format", "write_format", "split_rows"] {
+        assert_eq!(own.get(name).unwrap().unwrap().value(), 2, "{name}");
+    }
 }
 
 #[test]
 fn deleting_all_split_rows_leaves_nothing() {
     let rows = rows(512, 100_000, 1 << 20);
-    let disk = loaded(&rows, Format::V2);
+    let disk = loaded(&rows);
     let mut batch = WriteBatch::new();
     rows.into_keys().for_each(|(bucket, key)| batch.delete(bucket, key));
     open(&disk, patient()).unwrap().write(batch).unwrap();
-    assert_eq!(read_as_format_1(&disk), Some(Rows::new()));
+    assert!(all_rows(&open(&disk, patient()).unwrap()).is_empty());
     assert_eq!(Inspection::open(&disk, Path::new(PATH)).unwrap().in_use_bytes, 0);
 }
 
 #[test]
-fn a_change_of_format_survives_power_loss_at_every_step() {
+fn the_rewrite_of_a_store_of_format_1_survives_power_loss_at_every_step() {
     let rows = rows(100, 9000, 100_000);
-    for (from, to) in [(Format::V1, Format::V2), (Format::V2, Format::V1)] {
-        let has_finished = (1..1000).any(|step| {
-            let disk = loaded(&rows, from);
-            disk.power_off_after(step);
-            let changed = open(&disk, with(to)).and_then(|it| it.defragment());
-            disk.crash(step);
-            let backend = open(&disk, patient()).unwrap();
-            assert!(all_rows(&backend) == rows, "to {to}, step {step}");
-            assert!(changed.is_err() || backend.format() == to);
-            changed.is_ok()
-        });
-        assert!(has_finished);
-    }
+    let has_finished = (1..1000).any(|step| {
+        let disk = in_format_1(&rows);
+        disk.power_off_after(step);
+        let rewritten = open(&disk, patient()).and_then(|it| it.defragment());
+        disk.crash(step);
+        assert!(all_rows(&open(&disk, patient()).unwrap()) == rows, "step {step}");
+        rewritten.is_ok()
+    });
+    assert!(has_finished);
 }
 
 #[test]
 fn a_missing_piece_is_an_error() {
     for missing in [1, 2] {
-        let disk = loaded(&rows(10_000, 10_000, 20_000), Format::V2);
+        let disk = loaded(&rows(10_000, 10_000, 20_000));
         let database = raw(&disk);
         let transaction = database.begin_write().unwrap();
         let mut numbers = 0..;
@@ -183,7 +179,7 @@ fn a_missing_piece_is_an_error() {
 #[test]
 fn a_finished_load_is_durable() {
     let rows = rows(10, 30_000, 10 << 20);
-    let disk = loaded(&rows, Format::V2);
+    let disk = loaded(&rows);
     disk.crash(1);
     assert!(!Inspection::open(&disk, Path::new(PATH)).unwrap().needs_repair);
     assert!(all_rows(&open(&disk, patient()).unwrap()) == rows);
@@ -200,7 +196,7 @@ fn a_load_with_invalid_keys_leaves_no_store() {
 
     let disk = empty_disk();
     let reserved = Rows::from([((Bucket::Key, vec![0; 22]), Vec::new())]);
-    let error = load(&disk, &reserved, Format::V2).unwrap_err();
+    let error = load(&disk, &reserved).unwrap_err();
     assert!(ErrorChain(&error).to_string().contains("is not a revision"));
     open(&disk, patient()).unwrap_err();
 }

@@ -37,7 +37,7 @@ fn the_pieces_in_a_file_of_format_2_are_joined() {
     disk::replace(&disk, Path::new(PATH), include_bytes!("../testdata/format-2.redb")).unwrap();
     let backend = open(&disk, patient()).unwrap();
     let rows = all_rows(&backend);
-    assert_eq!((backend.format(), rows.len()), (crate::Format::V2, 202));
+    assert_eq!(rows.len(), 202);
     assert!(rows[&(Bucket::Key, vec![1; 17])] == b"abc".repeat(200));
     assert!(rows[&(Bucket::Key, vec![2; 17])] == b"abc".repeat(10_000));
 }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use proptest::prelude::*;
 
 use super::{Rows, all_rows, empty_disk, open, patient};
-use crate::{Backend, Bucket, Format, Options, View, WriteBatch};
+use crate::{Backend, Bucket, Options, View, WriteBatch};
 
 #[derive(Debug, Clone)]
 enum Operation {
@@ -16,7 +16,7 @@ enum Operation {
     Flush,
     View,
     Defragment,
-    Reopen(Option<Format>),
+    Reopen,
     Scan(Bucket, Bound<u8>, Bound<u8>),
 }
 
@@ -40,7 +40,7 @@ fn operations() -> impl Strategy<Value = Operation> {
         2 => Just(Operation::Flush),
         1 => Just(Operation::View),
         1 => Just(Operation::Defragment),
-        1 => (0..3u64).prop_map(|number| Operation::Reopen(Format::from_number(number))),
+        1 => Just(Operation::Reopen),
         4 => (buckets(), bounds(), bounds()).prop_map(|(b, from, to)| Operation::Scan(b, from, to)),
     ]
 }
@@ -163,13 +163,13 @@ proptest! {
                 Operation::Flush => backend.flush().unwrap(),
                 Operation::View => views.push((backend.view().unwrap(), model.clone())),
                 Operation::Defragment => backend.defragment().unwrap(),
-                Operation::Reopen(format) => {
+                Operation::Reopen => {
                     backend.close().unwrap();
                     // Drop the views first, because the next handle may reuse their pages.
                     for (view, then) in views.drain(..) {
                         check_view(&view, &then);
                     }
-                    backend = open(&disk, Options { format: *format, ..options() }).unwrap();
+                    backend = open(&disk, options()).unwrap();
                 }
                 Operation::Scan(bucket, from, to) => {
                     check_scan(&backend, &model, *bucket, &(*from, *to));

@@ -100,7 +100,6 @@ fn restore() -> clap::Command {
                 .default_value("http://localhost:2380"),
         )
         .arg(value("for-etcd", "VERSION", "Create the directory for stock etcd of this version, 3.3 to 3.7"))
-        .arg(directory("store-format-of", "Use the store format of the member in this data directory"))
         .arg(value("etcd-version", "VERSION", "The version of the new cluster: 3.5, 3.6 or 3.7"))
         .arg(directory("source-wal-dir", "The WAL directory of the stopped member, if it is not inside its data directory"))
         .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))

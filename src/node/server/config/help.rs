@@ -4,15 +4,20 @@ use std::fmt::Write as _;
 
 use base::{
     flags::{self, Flag, Gate, Section},
-    versions::{CONVERSION_LINE, LATER_FLAGS_LINE, NodeVersion, Program, VERSION_SETTING_LINE},
+    versions::{NodeVersion, Program},
 };
 
 use super::disposition::{self, Disposition};
 
+/// An agent of release 1.3 looks for these lines in the output of `--version`. Do not reword them.
+const FEATURE_LINES: &str = "Accepted Flags: etcd 3.5 to 3.7
+Selectable Versions: etcd 3.5 to 3.7
+Converts Data Directories: etcd 3.3 to 3.7";
+
 /// Returns the output of `--help`: every flag, with the reason if it is ignored or refused.
 #[must_use]
 pub fn help() -> String {
-    let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION | --skip-keys] DATA-DIR\n    Report the contents and integrity of a stopped member's data directory, without modifying it.\n\n  etcd-node restore [flags] SOURCE\n    Create a data directory from a backup or a stopped member. See etcd-node restore --help.\n\n  etcd-node image [flags]\n    Write a stopped member's complete state to a backup file. See etcd-node image --help.\n\n  etcd-node convert [flags]\n    Convert the data directory of a stopped stock etcd, as a start does. See etcd-node convert --help.\n\n  etcd-node export [flags]\n    Convert a stopped member's data directory for stock etcd. See etcd-node export --help.\n\n  etcd-node --config-file FILE\n    Read all settings from a YAML file. Other flags and ETCD_ variables are ignored.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory held for all clients. The default is half of the machine's memory.\nEM_STORE_FORMAT changes the store to format 1, which earlier builds read, or 2, which is smaller with large values.\nGOMAXPROCS replaces the number of cores. Up to eight threads serve clients, one per core.\n".to_owned();
+    let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION | --skip-keys] DATA-DIR\n    Report the contents and integrity of a stopped member's data directory, without modifying it.\n\n  etcd-node restore [flags] SOURCE\n    Create a data directory from a backup or a stopped member. See etcd-node restore --help.\n\n  etcd-node image [flags]\n    Write a stopped member's complete state to a backup file. See etcd-node image --help.\n\n  etcd-node convert [flags]\n    Convert the data directory of a stopped stock etcd, as a start does. See etcd-node convert --help.\n\n  etcd-node export [flags]\n    Convert a stopped member's data directory for stock etcd. See etcd-node export --help.\n\n  etcd-node --config-file FILE\n    Read all settings from a YAML file. Other flags and ETCD_ variables are ignored.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory held for all clients. The default is half of the machine's memory.\nGOMAXPROCS replaces the number of cores. Up to eight threads serve clients, one per core.\n".to_owned();
     let mut section: Option<Section> = None;
     for flag in flags::of_ours() {
         if section != Some(flag.section) {
@@ -85,7 +90,7 @@ fn flags_page() -> String {
 #[must_use]
 pub fn version(selected: NodeVersion) -> String {
     format!(
-        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line follows --etcd-version, without which a member runs as the version of its cluster\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\nOS/Arch: {}/{}\n",
+        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line follows --etcd-version, without which a member runs as the version of its cluster\n{FEATURE_LINES}\nOS/Arch: {}/{}\n",
         selected.full(),
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,

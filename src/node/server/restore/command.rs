@@ -56,9 +56,6 @@ Usage:
     Start the raft log above index N, and at least 1000000000000 above the index of SOURCE. N must be the same for all members.
     An auth token names a raft index, and stock etcd waits for that index before it rejects a token of the old cluster.
     Choose N above the old cluster's index.
-  --store-format-of DIR
-    Use the store format of the member in data directory DIR, so that the same builds can read the result.
-    By default, or if DIR has no readable store, the format is that of SOURCE if it has one, and otherwise the latest.
   --import-cache FILE
     Share one import between restores of the same backup on this machine, which may run concurrently. The first one writes
     FILE, which is as large as the store, and the others copy it. Delete FILE afterwards. The flag has no effect if FILE
@@ -85,7 +82,6 @@ const MEMBER_FLAGS: [(&str, &str); 6] = [
 struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
-    store_format_of: Option<PathBuf>,
     import_cache: Option<PathBuf>,
     no_fsync: bool,
     /// The given flags from [`MEMBER_FLAGS`], with their values.
@@ -203,7 +199,8 @@ impl Arguments {
                 self.version = Some(value.parse::<NodeVersion>().map_err(invalid)?);
             }
             "import-cache" => self.import_cache = Some(PathBuf::from(value)),
-            "store-format-of" => self.store_format_of = Some(PathBuf::from(value)),
+            // An agent of release 1.3 passes it.
+            "store-format-of" => {}
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
             _ => self.member.push((name.to_owned(), value.to_owned())),
         }
@@ -219,17 +216,13 @@ impl Arguments {
             .map(|(name, value)| format!("--{name}={value}"))
             .chain(self.no_fsync.then(|| "--unsafe-no-fsync".to_owned()))
             .collect();
-        let mut config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
+        let config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
             Command::Run { config, .. } => config,
             Command::Help | Command::Version(_) => {
                 return Err("these flags do not describe a member".to_owned());
             }
         };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let like = self.store_format_of.as_ref().map(|dir| Layout::new(dir, dir).store);
-        // A commit of the running member can make one read fail.
-        let format_of = |store: PathBuf| (0..10).find_map(|_| backend::format_of(&*disk, &store));
-        config.settings.backend.format = like.and_then(format_of);
         let path = self.source.clone().unwrap_or_default();
         let source = match (disk.list(&path).is_ok(), &self.source_wal) {
             (true, Some(wal)) => RestoreSource::Member(Layout::new(&path, wal)),
@@ -273,5 +266,15 @@ fn switch(name: &str, given: Option<&str>) -> Result<bool, String> {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),
         Some(other) => Err(format!("--{name} must be true or false, not {other:?}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_store_format_flag_of_release_1_3_is_accepted() {
+        Arguments::read(&["--store-format-of=/data", "backup.db"].map(str::to_owned)).unwrap();
     }
 }

@@ -68,7 +68,7 @@ impl PeerEvents for Events {
     }
 
     fn load_rows(&self, rows: &mut dyn io::Read, index: u64, db: &Path) -> io::Result<()> {
-        datadir::rows::load(&self.0.disk, rows, index, db, snapshot::store_options(&self.0))
+        datadir::rows::load(&self.0.disk, rows, index, db, self.0.settings.backend.clone())
     }
 
     fn receive_snapshot(

@@ -3,7 +3,7 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use backend::{Backend, Options};
+use backend::Backend;
 use base::{ErrorChain, Index};
 use bytes::Bytes;
 use datadir::{
@@ -75,7 +75,7 @@ impl Applier {
         tracing::info!(index, "applying the leader's snapshot");
         let received = server.snap_dir.join(format!("{index:016x}.snap.db"));
         let store = server.kv_path();
-        let options = store_options(&server);
+        let options = server.settings.backend.clone();
         let incoming = if is_store(&*server.disk, &received) {
             received
         } else {
@@ -121,12 +121,6 @@ impl Applier {
         tracing::info!(index, revision = server.kv.revision(), "applied the leader's snapshot");
         Ok(())
     }
-}
-
-/// The options of a store that replaces the current one. It keeps the format, so that a catch-up
-/// during a program upgrade does not prevent a rollback.
-pub(super) fn store_options(server: &Server) -> Options {
-    Options { format: Some(server.backend.load().format()), ..server.settings.backend.clone() }
 }
 
 /// Removes received snapshot databases up to index `up_to`. They are installed already, or

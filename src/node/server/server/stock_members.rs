@@ -69,8 +69,6 @@ impl StockMembers for Survey {
     }
 }
 
-/// The first build of `etcd-node` has no lease batches either, but applies entries like the version
-/// that it reports.
 async fn ask(server: Arc<Server>, member: Member) -> Option<Implementation> {
     for url in &member.peer_urls {
         let is_ours = server.fetcher.serves_lease_batches(url, RESPONSE_MAX);

@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use backend::Format;
 use base::{
     ClusterId, ErrorChain, Index, MemberId, flags,
     versions::{NodeVersion, Release},
@@ -18,7 +17,7 @@ use peer::fetch::{FetchedMember, FetchedMembers};
 use wal::{Wal, snap::SnapDir};
 use wire::{raftpb, walpb};
 
-use super::{Initialized, Start, StartupError, store_format};
+use super::{Initialized, Start, StartupError};
 use crate::following::{self, Recorded};
 
 /// Time limit for fetching the member list from one member.
@@ -32,7 +31,6 @@ pub(super) struct Joined {
     member: MemberId,
     cluster: ClusterId,
     version: NodeVersion,
-    format: Option<Format>,
     remotes: Vec<(MemberId, Vec<String>)>,
 }
 
@@ -43,15 +41,13 @@ pub(super) async fn check(start: &Start<'_>) -> Result<Joined, StartupError> {
     let running = ask(start, name).await?;
     let member = match_members(start, name, &running).await?;
     let version = check_versions(start, member, &running.members).await?;
-    let remotes: Vec<_> = running
+    let remotes = running
         .members
         .into_iter()
         .filter(|other| other.id != member.get())
         .map(|other| (MemberId::new(other.id), other.peer_urls))
         .collect();
-    let urls: Vec<String> = remotes.iter().flat_map(|(_, urls)| urls).cloned().collect();
-    let format = store_format::of_peers(&start.around.fetcher, &urls).await;
-    Ok(Joined { member, cluster: running.cluster, version, format, remotes })
+    Ok(Joined { member, cluster: running.cluster, version, remotes })
 }
 
 /// Returns the member list of the first listed member that responds.
@@ -177,12 +173,12 @@ async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<Re
 
 /// Creates an empty log and then the store.
 pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Initialized, StartupError> {
-    let Joined { member, cluster, version, format, remotes } = joined;
+    let Joined { member, cluster, version, remotes } = joined;
     let metadata = walpb::Metadata { node_id: member.get(), cluster_id: cluster.get() };
     let disk = Arc::clone(&start.around.disk);
     let wal = Wal::create(Arc::clone(&disk), &start.layout.wal, metadata, start.wal_config())
         .map_err(StartupError::log("create"))?;
-    let opened = start.open_store_with(member, cluster, None, format)?;
+    let opened = start.open_store(member, cluster)?;
     tracing::info!(%member, %cluster, "starting local member, joining a cluster");
     let durable = Durable {
         wal,

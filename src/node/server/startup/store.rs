@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use backend::{Backend, Format, Inspection, Options};
+use backend::{Backend, Inspection, Options};
 use base::{ClusterId, ErrorChain, Index, MemberId};
 use datadir::{import_snapshot_db, install_store, is_store, received_index};
 use state::{LeaseOptions, LoadedKeys, Machine, MachineOptions, StateError};
@@ -52,37 +52,26 @@ pub(super) struct Lost {
 }
 
 impl Start<'_> {
-    /// `format` applies unless the settings name one.
-    fn store_options(&self, format: Option<Format>) -> Options {
-        let options = store_options(self.config, self.around);
-        Options { format: options.format.or(format), ..options }
-    }
-
-    /// The format of the store that is about to be replaced.
-    fn old_format(&self) -> Option<Format> {
-        backend::format_of(&*self.around.disk, &self.layout.store)
-    }
-
     /// Opens or creates the store, and loads the state machine from it.
     pub(super) fn open_store(
         &self,
         member: MemberId,
         cluster: ClusterId,
     ) -> Result<Opened, StartupError> {
-        self.open_store_with(member, cluster, None, None)
+        self.open_store_with(member, cluster, None)
     }
 
-    pub(super) fn open_store_with(
+    fn open_store_with(
         &self,
         member: MemberId,
         cluster: ClusterId,
         keys: Option<LoadedKeys>,
-        format: Option<Format>,
     ) -> Result<Opened, StartupError> {
         let disk = Arc::clone(&self.around.disk);
-        let backend = Backend::open(disk, &self.layout.store, self.store_options(format))
-            .map_err(StartupError::Store)?;
-        tracing::info!(store_format = backend.format().number(), "opened the store");
+        let backend =
+            Backend::open(disk, &self.layout.store, store_options(self.config, self.around))
+                .map_err(StartupError::Store)?;
+        tracing::info!(store_format = backend::FORMAT, "opened the store");
         self.defragment(&backend)?;
         let half_up = self.config.settings.election.as_millis() * 3;
         let ttl_min_seconds = i64::try_from(half_up.div_ceil(2000)).unwrap_or(i64::MAX);
@@ -152,12 +141,11 @@ impl Start<'_> {
             }
         };
         if index == 0 {
-            let format = self.old_format();
             if let Some(aside) = &aside {
                 self.set_aside(aside)?;
             }
             tracing::warn!(%store, "the store is missing; it is rebuilt from the log, which is complete");
-            return self.open_store_with(member, cluster, None, format).map(Ok);
+            return self.open_store(member, cluster).map(Ok);
         }
         let received = self.received(index);
         let exists = self.around.disk.exists(&received);
@@ -187,7 +175,7 @@ impl Start<'_> {
             return self.damaged(what);
         }
         self.begin_reading();
-        let opened = self.open_store_with(member, cluster, verified.keys, None);
+        let opened = self.open_store_with(member, cluster, verified.keys);
         self.end_reading();
         match opened {
             Ok(opened) => Ok(DataDirState::Intact(Box::new(opened))),
@@ -227,7 +215,7 @@ impl Start<'_> {
                 &received,
                 index,
                 &incoming,
-                self.store_options(self.old_format()),
+                store_options(self.config, self.around),
             )?;
             incoming
         };

@@ -23,8 +23,6 @@ pub struct Releases {
 impl Releases {
     /// No version of stock etcd: the name exists only in `etcd-node`.
     pub(super) const ONLY_OURS: Self = Self::since(0).until(0);
-    /// Like [`Releases::ONLY_OURS`], but not in an [earlier build](Program::is_earlier_build).
-    pub(super) const ONLY_CURRENT_OURS: Self = Self::since(1).until(1);
 
     /// From 3.`first` to the latest known release.
     pub(super) const fn since(first: u32) -> Self {
@@ -236,14 +234,10 @@ impl Program {
     /// Whether this program accepts a name or feature gate that the given versions have.
     #[must_use]
     pub fn accepts(self, releases: Releases) -> bool {
-        if releases == Releases::ONLY_CURRENT_OURS {
-            return self.is_ours && !self.is_earlier_build();
-        }
-        let is_always_ours =
-            releases == Releases::ONLY_OURS || releases.contains(NodeVersion::V3_5.version());
-        releases.contains(self.version)
-            || self.reads_later_flags && releases.last >= 6
-            || self.has_version_setting && is_always_ours
+        let is_always_ours = releases == Releases::ONLY_OURS
+            || releases.last >= 6
+            || releases.contains(NodeVersion::V3_5.version());
+        releases.contains(self.version) || self.is_ours && is_always_ours
     }
 
     /// Looks up a setting by a name that this program accepts. The result has the canonical name.
@@ -260,7 +254,7 @@ impl Program {
     }
 
     /// The newest name of the setting that this program accepts. Feature gates are not considered.
-    /// `etcd-node` gets the name of 3.5 where there is one, which its earlier builds read too.
+    /// `etcd-node` gets the name of 3.5 where there is one.
     #[must_use]
     pub fn name_of(self, flag: &Flag) -> Option<&'static str> {
         let accepted = flag.names().filter(|(_, releases)| self.accepts(*releases));
@@ -284,7 +278,7 @@ impl Program {
             ("log-outputs", outputs) => {
                 minor == 3 && !["default", "stdout", "stderr"].contains(&outputs)
             }
-            ("v2-deprecation", _) if self.has_version_setting => false,
+            ("v2-deprecation", _) if self.is_ours => false,
             ("v2-deprecation", "not-yet") => minor >= 6,
             ("v2-deprecation", "write-only-skip-check") => {
                 minor == 5 && patch < 32 || minor == 6 && patch < 13

@@ -281,7 +281,7 @@ pub const NOT_IN_3_5: &[Flag] = table! {
     Clustering {
         "etcd-version" Kind::OneOf(&["", "3.5", "3.6", "3.7"]), "", Releases::ONLY_OURS;
             "version of etcd to report and follow: 3.5, 3.6 or 3.7 (default: the cluster's version, or 3.5 for a new cluster)"
-        "member-list-requires-auth" Kind::Bool, "false", Releases::ONLY_CURRENT_OURS;
+        "member-list-requires-auth" Kind::Bool, "false", Releases::ONLY_OURS;
             "refuse to list the members without a user while authentication is enabled, as current etcd does"
         "max-learners" SIGNED, "1", FROM_3_6;
             "maximum number of learners, once the cluster version is 3.6 or later; until then the limit is 1"

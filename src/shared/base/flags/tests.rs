@@ -28,7 +28,6 @@ fn defaults_are_valid_and_names_are_unique() {
 #[test]
 fn etcd_node_accepts_the_names_of_3_5_to_3_7_and_its_own() {
     let stock = ["3.5.21", "3.6.14", "3.7.1"].map(|it| Program::parse(it, false).unwrap());
-    let earlier = Program::parse("3.5.21", true).unwrap();
     for name in settings().map(|flag| flag.name).chain(ALIASES.iter().map(|alias| alias.name)) {
         let own =
             setting(name).filter(|_| ["etcd-version", "member-list-requires-auth"].contains(&name));
@@ -36,7 +35,6 @@ fn etcd_node_accepts_the_names_of_3_5_to_3_7_and_its_own() {
         for version in crate::versions::NodeVersion::ALL {
             assert_eq!(Program::OURS.following(version).flag(name), expected, "{name}");
         }
-        assert_eq!(earlier.flag(name), find(name), "{name}");
     }
 }
 

@@ -296,27 +296,23 @@ mod tests {
     }
 
     #[test]
-    fn only_an_etcd_node_that_reads_later_settings_gets_them() {
-        let earlier = Program::parse("3.5.21", true).unwrap();
-        let of = |program: Program, line| {
-            let Translation { flags, ignored } = program.translate(&read(line).unwrap());
+    fn etcd_node_gets_the_settings_of_later_versions() {
+        let of = |line| {
+            let Translation { flags, ignored } = Program::OURS.translate(&read(line).unwrap());
             (shown(&flags), ignored.iter().map(|it| it.gap).collect::<Vec<_>>())
         };
-        for program in [earlier, Program::OURS] {
-            let (flags, gaps) = of(program, "memory-mlock=true feature-gates=LeaseCheckpoint=true");
-            let old = "experimental-enable-lease-checkpoint=true experimental-memory-mlock=true";
-            assert_eq!((flags.as_str(), gaps), (old, vec![]));
-        }
-        for (line, added, gaps) in [
-            ("log-format=console", "3.6.0", vec![]),
-            ("warning-unary-request-duration=1s", "3.6.0", vec![]),
-            ("feature-gates=AllAlpha=true", "3.6.0", vec![]),
-            ("feature-gates=FastLeaseKeepAlive=true", "3.7.0", vec![]),
-            ("feature-gates=PriorityRequest=true", "3.7.0", vec![Gap::NoEffect]),
-            ("max-learners=2", "3.6.0", vec![Gap::NoEffect]),
+        let (flags, gaps) = of("memory-mlock=true feature-gates=LeaseCheckpoint=true");
+        let old = "experimental-enable-lease-checkpoint=true experimental-memory-mlock=true";
+        assert_eq!((flags.as_str(), gaps), (old, vec![]));
+        for (line, gaps) in [
+            ("log-format=console", vec![]),
+            ("warning-unary-request-duration=1s", vec![]),
+            ("feature-gates=AllAlpha=true", vec![]),
+            ("feature-gates=FastLeaseKeepAlive=true", vec![]),
+            ("feature-gates=PriorityRequest=true", vec![Gap::NoEffect]),
+            ("max-learners=2", vec![Gap::NoEffect]),
         ] {
-            assert_eq!(of(Program::OURS, line), (line.to_owned(), gaps));
-            assert_eq!(of(earlier, line), (String::new(), vec![added_in(added)]), "{line}");
+            assert_eq!(of(line), (line.to_owned(), gaps));
         }
     }
 

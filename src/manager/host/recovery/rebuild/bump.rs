@@ -50,8 +50,7 @@ fn index_bump(recovery: &Recovery, choice: &Choice, least_revision: u64) -> Opti
         .then(|| choice.lineage.epoch.get().saturating_mul(LINEAGE_INDEXES).max(least_revision))
 }
 
-/// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value,
-/// and agents of earlier builds count it only in a restore.
+/// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value.
 fn observed(recovery: &Recovery, choice: &Choice, revision: i64) -> i64 {
     let highest = recovery.highest_revision();
     if recovery.request.restores() {

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use control::{recovery::Phase, salvage::SALVAGE_VERSION};
+use control::recovery::Phase;
 use disk::{Disk, Open, RealDisk};
 use lineage::{Attempt, Choice};
 use spec::Binary;
@@ -64,7 +64,7 @@ pub(crate) async fn image(
             let total = bytes.unwrap_or(0);
             _activity = host.activities.start("testing the snapshot", &rebuild.verified, total);
             let cache = bytes.and_then(|it| import_cache::flag(host, choice, it));
-            let member = member.in_recovery(host, cache).await;
+            let member = member.in_recovery(cache);
             tokio::task::spawn_blocking(move || {
                 take(&path, &rebuild, &member, false)
                     .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
@@ -73,23 +73,14 @@ pub(crate) async fn image(
         StoppedMember::Log(log) => {
             let total = disk::dir_bytes(&rebuild.paths.data_dir).unwrap_or(0);
             _activity = host.activities.start("writing the recovered database", log.draft(), total);
-            // Older agents can neither read a salvage record nor wait for a deferred verification.
-            let is_current = host.control.state().group.understands(SALVAGE_VERSION);
-            let facts = if is_current {
-                salvager.salvage(attempt, &log).await.map_err(RecoveryError::Salvage)
-            } else {
-                log.image(None).await.map(|image| image.file).map_err(RecoveryError::Io)
-            };
+            let facts = salvager.salvage(attempt, &log).await.map_err(RecoveryError::Salvage);
             tokio::task::spawn_blocking(move || {
                 let facts = facts.inspect_err(|_| {
                     // The draft may not exist, and the first error is the one to report.
                     RealDisk.remove_file(log.draft()).unwrap_or_default();
                 })?;
                 RealDisk.rename(log.draft(), &rebuild.image)?;
-                if !is_current {
-                    member.verify(&rebuild.image)?;
-                }
-                Ok(ImageFacts { is_unverified: is_current, ..facts })
+                Ok(ImageFacts { is_unverified: true, ..facts })
             })
         }
     };

@@ -23,9 +23,7 @@ use crate::{
     recovery::{
         error::RecoveryError,
         rebuild::RebuildPaths,
-        scratch_member::{
-            DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, has_earlier_node, stock::StockEtcd,
-        },
+        scratch_member::{DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, stock::StockEtcd},
         watched_tool::{self, RECOVERY_RESERVE},
     },
     storage::scratch::clear,
@@ -62,17 +60,14 @@ impl NewMember<'_> {
             let member =
                 ScratchMember::new(host, rebuild.verified.clone(), &format!("image-{name}"));
             let member = match self.cancellation {
-                Some(it) => member.in_preparation(host, cache_flag.clone(), it).await,
-                None => member.in_recovery(host, cache_flag.clone()).await,
+                Some(it) => member.in_preparation(cache_flag.clone(), it),
+                None => member.in_recovery(cache_flag.clone()),
             };
             serve(member.run_by(stock), image.to_owned()).await?;
         }
         let mut arguments = self.arguments(stock_flag.clone())?;
         arguments.extend(abandons_v2_keys(host).then(|| DISCARD_V2_KEYS.to_owned()));
-        if !has_earlier_node(host).await {
-            arguments.push(format!("--store-format-of={}", rebuild.paths.data_dir.display()));
-            arguments.extend(cache_flag.clone());
-        }
+        arguments.extend(cache_flag.clone());
         arguments.push(image.display().to_string());
         let program = Binary::InTree.resolve(&host.settings.manager);
         let (staged, cancellation) =

@@ -216,8 +216,7 @@ async fn test(host: &Host, job: &Preparation, node: &str) -> Result<ImageFacts, 
     let rebuild = paths(host, node, bytes)?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "prepare");
     let member = member.run_by(StockEtcd::of(host, node).await?);
-    let member = member.in_preparation(host, cache_flag(host, &rebuild, bytes), &job.cancellation);
-    let member = member.await;
+    let member = member.in_preparation(cache_flag(host, &rebuild, bytes), &job.cancellation);
     let _activity = host.activities.start("testing the snapshot", &rebuild.verified, bytes);
     let taken = tokio::task::spawn_blocking(move || {
         take(&file, &rebuild, &member, may_link).map_err(|error| PathError { path: file, error })

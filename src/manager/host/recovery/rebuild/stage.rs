@@ -109,7 +109,7 @@ async fn verify(
 ) -> Result<(), RecoveryError> {
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
-    serve(member.in_recovery(host, cache_flag).await, rebuild.image.clone()).await?;
+    serve(member.in_recovery(cache_flag), rebuild.image.clone()).await?;
     host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await?;
     Ok(())
 }

@@ -57,11 +57,6 @@ pub async fn try_backup(
     if let Some(machine) = host.machine.get() {
         return machine.try_backup(&snapshot, revision.get(), compacted).await;
     }
-    if super::has_earlier_node(host).await {
-        return Err(io::Error::other(
-            "the etcd-node on this host is an earlier build than etcd-manager, and cannot test backups for it. Install the same version of both programs",
-        ));
-    }
     // The socket carries no certificate, and the backup may have other passwords. Only the agent's
     // user can reach it.
     let member = ScratchMember {

@@ -208,9 +208,6 @@ fn with_data(mut fixture: PlanFixture, in_use_mib: u64) -> PlanFixture {
     for node in &mut fixture.spec.nodes {
         node.flags.insert("quota-backend-bytes".to_owned(), (100 << 20).to_string());
     }
-    for node in fixture.observation.nodes.iter_mut().filter(|it| it.is_program_ours) {
-        node.program = Fact::Known("3.5.37".to_owned());
-    }
     fixture
 }
 
@@ -219,23 +216,8 @@ fn a_switch_to_etcd_node_needs_a_quota_that_holds_the_data() {
     for switch in [fixture, super::fixture] {
         assert_refused(&with_data(switch(3, "3.5.33", OURS), 95), "at least \"132MiB\"");
         assert!(!planned(&with_data(switch(3, OURS, "3.5.33"), 95)).is_empty());
-        let mut fits = with_data(switch(3, "3.5.33", OURS), 85);
+        let fits = with_data(switch(3, "3.5.33", OURS), 85);
         assert!(!planned(&fits).is_empty());
-        fits.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
-        assert_refused(&fits, "may take 170 MiB");
-    }
-}
-
-#[test]
-fn a_member_in_format_2_does_not_vouch_for_the_size_of_format_1() {
-    for (version, is_blocked) in [("3.5.37", true), ("3.5.32", false)] {
-        let mut fixture = with_data(fixture(3, "3.5.33", OURS), 60);
-        runs(&mut fixture, "n1", OURS);
-        version.clone_into(&mut fixture.status("n1").version);
-        fixture.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
-        let plan = fixture.converge();
-        let has_note = plan.notes.iter().any(|it| it.text.contains("may take 120 MiB"));
-        assert_eq!((has_note, plan.is_refused()), (is_blocked, is_blocked), "{plan:?}");
     }
 }
 
@@ -252,43 +234,5 @@ fn a_full_quota_blocks_a_new_member_only_if_the_others_have_a_larger_one() {
         fixture.spec.nodes[1].flags.insert("quota-backend-bytes".to_owned(), quota);
         let notes = fixture.converge().notes_of(NoteKind::Blocked);
         assert_eq!(notes.contains("may take 101 MiB"), is_blocked, "{notes}");
-    }
-}
-
-#[test]
-fn a_return_to_store_format_1_needs_a_quota_of_twice_the_data() {
-    let returning = |in_use_mib| {
-        let mut fixture = with_data(fixture(3, OURS, OURS), in_use_mib);
-        fixture.spec.nodes[1].environment.insert("EM_STORE_FORMAT".to_owned(), "1".to_owned());
-        fixture
-    };
-    assert!(!planned(&returning(45)).is_empty());
-    let mut full = returning(60);
-    assert_refused(&full, "may take 120 MiB in store format 1");
-    let launch = full.launch("n2");
-    if let Fact::Known(crate::Process::Running(run)) = &mut full.observed_mut("n2").process {
-        run.launch = launch;
-    }
-    assert!(!planned(&full).is_empty());
-}
-
-#[test]
-fn an_earlier_build_is_not_started_on_store_format_2() {
-    let returning = |format: Option<&str>| {
-        let mut fixture = fixture(3, OURS, OURS);
-        fixture.status("n2").version = "3.5.37".to_owned();
-        let observed = fixture.observed_mut("n2");
-        (observed.program, observed.is_program_ours) = (Fact::Known("3.5.32".to_owned()), true);
-        if let Fact::Known(crate::Process::Running(run)) = &mut observed.process {
-            let variable = format.map(|it| ("EM_STORE_FORMAT".to_owned(), it.to_owned()));
-            run.launch.environment.extend(variable);
-        }
-        fixture
-    };
-    assert_refused(&returning(Some("2")), "its store has format 2");
-    for (format, warns) in [(None, true), (Some("1"), false)] {
-        let plan = returning(format).converge();
-        assert!(!plan.is_refused(), "{plan:?}");
-        assert_eq!(plan.notes_of(NoteKind::Drift).contains("may have format 2"), warns);
     }
 }

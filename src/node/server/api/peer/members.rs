@@ -41,9 +41,9 @@ async fn members(State(server): State<Arc<Server>>, method: Method) -> Response 
     (headers, members_json(&server.membership().members())).into_response()
 }
 
-/// Stock etcd lacks this endpoint. A joining member chooses its own format by it.
-async fn store_format(State(server): State<Arc<Server>>, method: Method) -> Response {
-    refuse_method(&method).unwrap_or_else(|| server.backend().format().to_string().into_response())
+/// Stock etcd lacks this endpoint. A joining member of release 1.3 chooses its own format by it.
+async fn store_format(method: Method) -> Response {
+    refuse_method(&method).unwrap_or_else(|| backend::FORMAT.to_string().into_response())
 }
 
 fn members_json(members: &[state::Member]) -> String {

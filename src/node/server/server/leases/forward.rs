@@ -218,7 +218,7 @@ impl Server {
         for url in &member.peer_urls {
             match self.ask_at(url, id, request).await {
                 Ok(answer) => return Ok(answer),
-                // A 404 with an empty body means an unknown path: the leader is an older build.
+                // A 404 with an empty body means an unknown path, as from a proxy.
                 Err(FetchError::Status { status, text, .. })
                     if status == 404 && !text.is_empty() =>
                 {
