@@ -241,6 +241,7 @@ struct Body {
 }
 
 impl Body {
+    /// prost needs all bytes in one buffer, and a number can span two reads.
     fn varint(&mut self) -> io::Result<u64> {
         let mut value = 0;
         for shift in (0..u64::BITS).step_by(7) {

@@ -151,7 +151,7 @@ pub fn rewrite(
 /// The keys set in a node's own table. Empty if there is no such node.
 #[must_use]
 pub fn keys_of(text: &str, name: &str) -> BTreeSet<String> {
-    let Ok(document) = text.trim_start_matches('\u{feff}').parse::<DocumentMut>() else {
+    let Ok(document) = text.parse::<DocumentMut>() else {
         return BTreeSet::new();
     };
     let is_it = |node: &dyn TableLike| node.get("name").and_then(Item::as_str) == Some(name);

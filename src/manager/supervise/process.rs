@@ -19,7 +19,10 @@ use nix::{
     },
     unistd::Pid,
 };
-use procfs::net::TcpState;
+use procfs::{
+    Current as _, FromBufRead as _, FromRead as _, ProcessCGroups, Uptime, net::TcpState,
+    process::Stat,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use spec::Launch;
@@ -42,7 +45,7 @@ impl ProcessId {
     /// `NotFound` if there is none.
     pub fn of(pid: i32) -> io::Result<Self> {
         let stat = read_stat(pid)?;
-        Ok(Self { pid, start_ticks: stat.start_ticks, boot: read_boot_id(Path::new("/"))? })
+        Ok(Self { pid, start_ticks: stat.starttime, boot: read_boot_id(Path::new("/"))? })
     }
 
     /// Whether the process is still running. A zombie counts as running until its last thread has
@@ -52,8 +55,10 @@ impl ProcessId {
     /// The state cannot be determined. Callers must not treat this as "no".
     pub fn is_alive(&self) -> io::Result<bool> {
         match read_stat(self.pid) {
-            Ok(stat) if stat.has_ended() => Ok(false),
-            Ok(stat) if stat.start_ticks != self.start_ticks => Ok(false),
+            // The state is that of the main thread. Other threads that are still exiting keep the
+            // process's locks and ports.
+            Ok(stat) if matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1 => Ok(false),
+            Ok(stat) if stat.starttime != self.start_ticks => Ok(false),
             Ok(_) => Ok(read_boot_id(Path::new("/"))? == self.boot || self.sees_this_boot()?),
             Err(error) if is_gone(&error) => Ok(false),
             Err(error) => Err(error),
@@ -74,13 +79,9 @@ impl ProcessId {
     /// Time since the process started, by the kernel's clock.
     #[must_use]
     pub fn uptime(&self) -> Option<Duration> {
-        let text = fs::read_to_string("/proc/uptime").ok()?;
-        let since_boot: f64 = text.split_whitespace().next()?.parse().ok()?;
-        let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
-        let start = Duration::from_millis(
-            self.start_ticks.checked_mul(1000)?.checked_div(u64::try_from(ticks).ok()?)?,
-        );
-        Duration::try_from_secs_f64(since_boot).ok()?.checked_sub(start)
+        let start_ms =
+            self.start_ticks.checked_mul(1000)?.checked_div(procfs::ticks_per_second())?;
+        Uptime::current().ok()?.uptime_duration().checked_sub(Duration::from_millis(start_ms))
     }
 
     /// Sends a signal, unless the pid now belongs to another process.
@@ -110,34 +111,9 @@ fn read_boot_id(root: &Path) -> io::Result<String> {
     Ok(text.trim().to_owned())
 }
 
-struct Stat {
-    state: char,
-    threads: u64,
-    start_ticks: u64,
-}
-
-impl Stat {
-    /// The state is that of the main thread. Other threads that are still exiting keep the
-    /// process's locks and ports.
-    const fn has_ended(&self) -> bool {
-        matches!(self.state, 'Z' | 'X') && self.threads <= 1
-    }
-}
-
+/// Reads the file itself, so that [`is_gone`] sees the system's error.
 fn read_stat(pid: i32) -> io::Result<Stat> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    parse_stat(&text).ok_or_else(|| io::Error::other(format!("cannot parse /proc/{pid}/stat")))
-}
-
-/// Fields are counted from the last parenthesis, because the command name may contain spaces and
-/// parentheses.
-fn parse_stat(text: &str) -> Option<Stat> {
-    let (_, fields) = text.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace();
-    let state = fields.next()?.chars().next()?;
-    let threads = fields.nth(16)?.parse().ok()?;
-    let start_ticks = fields.nth(1)?.parse().ok()?;
-    Some(Stat { state, threads, start_ticks })
+    Stat::from_read(&*fs::read(format!("/proc/{pid}/stat"))?).map_err(io::Error::other)
 }
 
 /// A process that holds a lock or a port.
@@ -200,7 +176,8 @@ pub fn data_dir_owner(data_dir: &Path) -> Option<Owner> {
         .map(|pid| Owner { pid, command: command_of(pid) })
 }
 
-/// Inodes with a write lock, from a table like /proc/locks.
+/// Inodes with a write lock, from a table like /proc/locks. `procfs` rejects the whole table for one
+/// odd line, which would hide the owner of a data directory.
 fn locked_inodes(table: &str) -> Vec<u64> {
     let rows = table.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -241,13 +218,11 @@ pub(crate) fn oom_kills() -> Option<u64> {
 /// Files that may hold the counter, most specific first.
 fn oom_count_files(cgroups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for line in cgroups.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { continue };
-        let path = path.trim_start_matches('/');
-        if controllers.is_empty() {
+    for group in ProcessCGroups::from_buf_read(cgroups.as_bytes()).into_iter().flatten() {
+        let path = group.pathname.trim_start_matches('/');
+        if group.controllers.is_empty() {
             files.push(Path::new("/sys/fs/cgroup").join(path).join("memory.events"));
-        } else if controllers.split(',').any(|name| name == "memory") {
+        } else if group.controllers.iter().any(|name| name == "memory") {
             files.push(Path::new("/sys/fs/cgroup/memory").join(path).join("memory.oom_control"));
             files.push(PathBuf::from("/sys/fs/cgroup/memory/memory.oom_control"));
         }

@@ -1,4 +1,8 @@
 //! An incremental decoder for HTTP/1.1 chunked transfer encoding.
+//!
+//! A raft stream is one endless response. With this decoder its reader owns the socket, and appends
+//! to the buffer that it decodes from. hyper would drive a connection beside each reader, and hand
+//! over every chunk through a channel.
 
 use bytes::BytesMut;
 

@@ -81,7 +81,7 @@ fn take_value<'a>(mut key: u64, unread: &mut &'a [u8]) -> Option<&'a [u8]> {
     }
 }
 
-/// Like Go's generated code, ignores the bits beyond 64.
+/// Like Go's generated code, ignores the bits beyond 64. prost rejects them.
 fn varint(unread: &mut &[u8]) -> Option<u64> {
     let last = unread.iter().take(VARINT_BYTES_MAX).position(|byte| *byte < 0x80)?;
     let bytes = unread.split_off(..=last)?;

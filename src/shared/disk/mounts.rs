@@ -9,6 +9,7 @@ pub fn mount_points() -> io::Result<Vec<PathBuf>> {
 }
 
 /// Extracts the fifth field of each line. Special characters are octal escapes such as `\040`.
+/// `procfs` rejects the whole table if one path is not UTF-8.
 fn parse(table: &[u8]) -> Vec<PathBuf> {
     let fields = |line: &[u8]| line.split(|byte| *byte == b' ').nth(4).map(unescape);
     table.split(|byte| *byte == b'\n').filter_map(fields).collect()

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use ::pem::{EncodeConfig, LineEnding, Pem, encode_config};
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
     pem::{self, PemObject},
@@ -81,8 +81,8 @@ pub(crate) fn first_certificate(
 
 /// Encodes a DER certificate as PEM.
 pub(crate) fn certificate_text(der: &[u8]) -> String {
-    let encoded = STANDARD.encode(der);
-    let lines: Vec<&str> =
-        encoded.as_bytes().chunks(64).filter_map(|line| std::str::from_utf8(line).ok()).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    encode_config(
+        &Pem::new("CERTIFICATE", der),
+        EncodeConfig::new().set_line_ending(LineEnding::LF),
+    )
 }

@@ -59,6 +59,7 @@ impl HttpService for Filter {
 
 /// Returns the listing without unusable entries, and the keys of those.
 fn filter(xml: &str) -> quick_xml::Result<(String, Vec<String>)> {
+    // The reader's positions do not count a byte order mark.
     let xml = xml.trim_start_matches('\u{feff}');
     let mut reader = Reader::from_str(xml);
     let position = |reader: &Reader<&[u8]>| usize::try_from(reader.buffer_position()).unwrap_or(0);

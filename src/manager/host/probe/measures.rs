@@ -63,7 +63,8 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Parses a page in Prometheus's text format.
+    /// Parses a page in Prometheus's text format. It picks a few lines, whereas a library would parse
+    /// thousands of samples at each scrape.
     pub fn parse(page: &str) -> Self {
         let calls = page.lines().filter(|line| {
             line.starts_with("grpc_server_started_total{")

@@ -6,14 +6,6 @@ use std::net::TcpListener;
 use super::*;
 
 #[test]
-fn a_command_name_with_brackets_does_not_shift_the_fields() {
-    let text = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 10 11";
-    let stat = parse_stat(text).unwrap();
-    assert_eq!((stat.state, stat.start_ticks), ('S', 987_654));
-    assert!(parse_stat("nonsense").is_none());
-}
-
-#[test]
 fn this_process_is_alive_and_an_earlier_one_of_its_pid_is_not() {
     let pid = i32::try_from(std::process::id()).unwrap();
     let me = ProcessId::of(pid).unwrap();

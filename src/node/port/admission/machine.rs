@@ -70,7 +70,7 @@ fn raise_open_files() -> u64 {
 }
 
 /// Returns the machine's memory or the lowest memory limit of this process's cgroups, whichever is
-/// smaller.
+/// smaller. `procfs` would fail on a `meminfo` without some other fields, as sandboxes emulate it.
 fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
     let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));

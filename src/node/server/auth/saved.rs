@@ -11,6 +11,7 @@ use std::{
 
 use base::Clock;
 use disk::Disk;
+use procfs::{Current as _, Uptime};
 use serde::{Deserialize, Serialize};
 
 use super::simple::{SavedToken, SimpleTokens};
@@ -79,13 +80,9 @@ impl TokenFile<'_> {
 
 impl Moment {
     fn now(clock: &dyn Clock) -> io::Result<Self> {
-        let read = |name: &str| std::fs::read_to_string(Path::new("/proc").join(name));
-        let text = read("uptime")?;
-        let seconds = text.split(' ').next().and_then(|it| it.parse::<f64>().ok());
-        let uptime = seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
         Ok(Self {
-            boot: read("sys/kernel/random/boot_id")?,
-            uptime: uptime.ok_or(io::ErrorKind::InvalidData)?,
+            boot: std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?,
+            uptime: Uptime::current().map_err(io::Error::other)?.uptime_duration(),
             wall_ms: base::unix_ms(clock.wall()),
         })
     }

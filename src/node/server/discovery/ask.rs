@@ -137,7 +137,8 @@ impl Asker {
     }
 }
 
-/// Opens a tunnel through the proxy with CONNECT.
+/// Opens a tunnel through the proxy with CONNECT. The error of hyper-util's `Tunnel` lacks the
+/// proxy's status line, which names the cause of a refusal.
 async fn pass(io: &mut TcpStream, authority: &str) -> Result<(), Unanswered> {
     let request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n\r\n");
     io.write_all(request.as_bytes()).await?;

@@ -11,6 +11,7 @@ use serde_yaml_ng::{Error, Mapping, Value};
 /// Parses the first document, merging `<<` and lowercasing keys because Go ignores their case. If a
 /// key repeats, the last value wins.
 pub(super) fn parse(text: &str) -> Result<Value, Error> {
+    // The parser would count a byte order mark as indentation.
     let first =
         || serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
     // `Value` rejects duplicate keys, and `Node` rejects tags.

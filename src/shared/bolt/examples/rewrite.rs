@@ -79,19 +79,11 @@ fn key_value(revision: u64) -> Vec<u8> {
     );
     for field in [0x10, 0x18] {
         message.push(field);
-        push_varint(&mut message, revision);
+        prost::encoding::encode_varint(revision, &mut message);
     }
     message.extend_from_slice(&[0x20, 1, 0x2A]);
     let length = if revision.is_multiple_of(997) { 30_000 } else { 200 + revision % 150 };
-    push_varint(&mut message, length);
+    prost::encoding::encode_varint(length, &mut message);
     message.extend(std::iter::repeat_n(b'v', usize::try_from(length).unwrap_or_default()));
     message
-}
-
-fn push_varint(message: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        message.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    message.push(number.to_le_bytes()[0]);
 }
