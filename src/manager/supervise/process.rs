@@ -55,9 +55,7 @@ impl ProcessId {
     /// The state cannot be determined. Callers must not treat this as "no".
     pub fn is_alive(&self) -> io::Result<bool> {
         match read_stat(self.pid) {
-            // The state is that of the main thread. Other threads that are still exiting keep the
-            // process's locks and ports.
-            Ok(stat) if matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1 => Ok(false),
+            Ok(stat) if has_ended(&stat) => Ok(false),
             Ok(stat) if stat.starttime != self.start_ticks => Ok(false),
             Ok(_) => Ok(read_boot_id(Path::new("/"))? == self.boot || self.sees_this_boot()?),
             Err(error) if is_gone(&error) => Ok(false),
@@ -109,6 +107,12 @@ fn is_gone(error: &io::Error) -> bool {
 fn read_boot_id(root: &Path) -> io::Result<String> {
     let text = fs::read_to_string(root.join("proc/sys/kernel/random/boot_id"))?;
     Ok(text.trim().to_owned())
+}
+
+/// The state is that of the main thread. Other threads that are still exiting keep the process's
+/// locks and ports.
+const fn has_ended(stat: &Stat) -> bool {
+    matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1
 }
 
 /// Reads the file itself, so that [`is_gone`] sees the system's error.

@@ -168,11 +168,6 @@ impl Hosts {
         })
     }
 
-    /// Sets the nodes' program for specs that are written, and agents that start, from now on.
-    pub(crate) fn use_binary(&mut self, binary: PathBuf) {
-        self.binary = Some(binary);
-    }
-
     /// Writes a host's own copy of the spec, with `extra` before the nodes.
     #[expect(clippy::disallowed_methods, reason = "simulates a configuration management tool")]
     pub(crate) fn write_own_spec(&self, number: u8, extra: &str) -> Result<()> {

@@ -24,6 +24,8 @@ const MOVES_SINCE: u32 = 5;
 /// A spec changes a node's host in a way that does not fit the machine there.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MoveError {
+    #[error("cannot set EM_STORE_FORMAT: {0}")]
+    StoreFormat(String),
     #[error(
         "{host} is another name for the machine that already runs {node}. To rename the host and \
          keep the member and its data, run `etcd-manager member move {node} --host {host} \
@@ -66,9 +68,18 @@ pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
     if spec.nodes.iter().any(is_moved) { keys.max(MOVES_SINCE) } else { keys }
 }
 
+/// Agents that announce this entry version always allow `EM_STORE_FORMAT`.
+const STORE_FORMAT_SINCE: u32 = 17;
+
 /// Checks that each node with a new host either becomes a new member or stays on the same machine.
 /// A member cannot exist on two machines. Returns the control entry version that the spec needs.
 pub(crate) async fn check(cluster: &AgentContext, loaded: &Loaded) -> Result<u32, MoveError> {
+    // An older agent's `[allow]` rejects the variable. That agent can still read the entry, so its
+    // version is not raised, which would prevent a return to that build.
+    if loaded.spec.nodes.iter().any(|node| node.environment.contains_key("EM_STORE_FORMAT")) {
+        let known = cluster.control.all_understand(STORE_FORMAT_SINCE).await;
+        known.map_err(|error| MoveError::StoreFormat(error.to_string()))?;
+    }
     let state = cluster.control.state();
     let mut version = needed_version(&state, &loaded.spec);
     for node in &loaded.spec.nodes {

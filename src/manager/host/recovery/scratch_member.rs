@@ -185,11 +185,11 @@ impl ScratchMember {
             format!("--data-dir={}", self.restored_dir().display()),
             format!("--initial-cluster=verify={PEER_URL}"),
             format!("--initial-advertise-peer-urls={PEER_URL}"),
-            "--clear-alarms".to_owned(),
             snapshot.display().to_string(),
         ];
         restore.extend(self.server.as_ref().and_then(Server::restore_flag));
         restore.extend_from_slice(&self.restore_flags);
+        restore.push("--clear-alarms".to_owned());
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
         let result = watched_tool::run(

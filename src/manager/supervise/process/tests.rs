@@ -124,10 +124,9 @@ fn ca_bundles_are_compared_by_content() {
 
 #[test]
 fn a_zombie_has_not_exited_while_other_threads_remain() {
-    let has_ended = |state: char, threads: u64| {
-        let line =
-            format!("7 (etcd) {state} 1 7 7 0 -1 4 9 0 0 0 3 2 0 0 20 0 {threads} 0 555 0 0");
-        parse_stat(&line).unwrap().has_ended()
-    };
-    assert_eq!([has_ended('S', 1), has_ended('Z', 3), has_ended('Z', 1)], [false, false, true]);
+    let mut stat = read_stat(std::process::id().cast_signed()).unwrap();
+    for (state, threads, expected) in [('S', 1, false), ('Z', 3, false), ('Z', 1, true)] {
+        (stat.state, stat.num_threads) = (state, threads);
+        assert_eq!(has_ended(&stat), expected, "{state} {threads}");
+    }
 }

@@ -3,11 +3,7 @@
 //! The file holds only for the state in which it was written. Log replay skips the entries up to
 //! that state, and later entries add and invalidate tokens before the client port opens.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{io, path::PathBuf, time::Duration};
 
 use base::Clock;
 use disk::Disk;
@@ -98,6 +94,8 @@ impl Moment {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use base::SystemClock;
     use disk::RealDisk;
 

@@ -13,7 +13,6 @@ use crate::{
         ctl, http,
         manager::Managed,
         oracle::{self, Kind, Version},
-        phrases::update,
         ports::Port,
         safety::ensure_safety_eq,
         wait,

@@ -55,7 +55,6 @@ pub(crate) async fn image(
         return Ok(serde_json::to_string(&facts)?);
     }
     let stock = StockEtcd::of(host, name).await?;
-    let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
     let _activity;
     let made = match source(host, &rebuild, choice) {
         StoppedMember::Snapshot(path) => {
@@ -64,6 +63,7 @@ pub(crate) async fn image(
             let total = bytes.unwrap_or(0);
             _activity = host.activities.start("testing the snapshot", &rebuild.verified, total);
             let cache = bytes.and_then(|it| import_cache::flag(host, choice, it));
+            let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
             let member = member.in_recovery(cache);
             tokio::task::spawn_blocking(move || {
                 take(&path, &rebuild, &member, false)

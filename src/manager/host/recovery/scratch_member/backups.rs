@@ -80,7 +80,6 @@ pub fn try_snapshot(
     let member = ScratchMember {
         program: program.to_owned(),
         server: Some(Server { binary, kind, account: None, has_private_parent: false }),
-        clears_alarms: true,
         discards_v2_keys: false,
         disables_auth: true,
         restore_flags: Vec::new(),
