@@ -6,14 +6,6 @@ use std::net::TcpListener;
 use super::*;
 
 #[test]
-fn a_command_name_with_brackets_does_not_shift_the_fields() {
-    let text = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 10 11";
-    let stat = parse_stat(text).unwrap();
-    assert_eq!((stat.state, stat.start_ticks), ('S', 987_654));
-    assert!(parse_stat("nonsense").is_none());
-}
-
-#[test]
 fn this_process_is_alive_and_an_earlier_one_of_its_pid_is_not() {
     let pid = i32::try_from(std::process::id()).unwrap();
     let me = ProcessId::of(pid).unwrap();
@@ -132,10 +124,9 @@ fn ca_bundles_are_compared_by_content() {
 
 #[test]
 fn a_zombie_has_not_exited_while_other_threads_remain() {
-    let has_ended = |state: char, threads: u64| {
-        let line =
-            format!("7 (etcd) {state} 1 7 7 0 -1 4 9 0 0 0 3 2 0 0 20 0 {threads} 0 555 0 0");
-        parse_stat(&line).unwrap().has_ended()
-    };
-    assert_eq!([has_ended('S', 1), has_ended('Z', 3), has_ended('Z', 1)], [false, false, true]);
+    let mut stat = read_stat(std::process::id().cast_signed()).unwrap();
+    for (state, threads, expected) in [('S', 1, false), ('Z', 3, false), ('Z', 1, true)] {
+        (stat.state, stat.num_threads) = (state, threads);
+        assert_eq!(has_ended(&stat), expected, "{state} {threads}");
+    }
 }

@@ -64,7 +64,7 @@ pub(crate) async fn image(
             _activity = host.activities.start("testing the snapshot", &rebuild.verified, total);
             let cache = bytes.and_then(|it| import_cache::flag(host, choice, it));
             let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
-            let member = member.in_recovery(host, cache).await;
+            let member = member.in_recovery(cache);
             tokio::task::spawn_blocking(move || {
                 take(&path, &rebuild, &member, false)
                     .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
