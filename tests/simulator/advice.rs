@@ -3,6 +3,7 @@
 //! An idle cluster that has not converged must have advice, the advice must converge within a few
 //! commands, and a refused command must not be advised again in the same state.
 
+use agent::{StatusReport, assembly::Call};
 use control::DrainPhase;
 use host::problem::{AdvisedCommand, Precondition, Remedy};
 use rand::RngExt as _;
@@ -13,10 +14,6 @@ use super::{
     node::setting,
     operator::{OPERATION_MAX, Operator, TIMEOUT_MS, pause_request, recover_request, undrain},
     world::World,
-};
-use crate::{
-    requests::Call,
-    status::{StatusReport, gather::gather},
 };
 
 /// Marks a run that has failed for lack of advice.
@@ -75,12 +72,12 @@ pub(super) async fn follow(operator: &mut Operator) {
 }
 
 async fn status(operator: &Operator) -> StatusReport {
-    let cluster = {
+    let agent = {
         let world = &mut *operator.world.lock();
         let index = world.rng.random_range(0..operator.size);
-        world.agents[&index].router.cluster.clone()
+        world.agents[&index].handle.clone()
     };
-    let report = timeout(OPERATION_MAX, Box::pin(gather(&cluster))).await.expect("status ends");
+    let report = timeout(OPERATION_MAX, agent.status()).await.expect("status ends");
     let next = report.next.as_ref().map(|it| format!("{it} (only if {:?})", it.only_if));
     let mut world = operator.world.lock();
     world.note_advice(format!("reads: {}", next.as_deref().unwrap_or("no advice")));

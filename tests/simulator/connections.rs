@@ -1,13 +1,13 @@
 //! gRPC connections in memory, to other agents and to the members of etcd. They break with their link
 //! or their server.
 
-use std::{convert::Infallible, io, sync::Arc};
+use std::{convert::Infallible, io};
 
+use agent::assembly::AgentHandle;
 use hyper::{body::Incoming, http, server::conn::http2};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::DuplexStream,
-    sync::watch,
     time::{Duration, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -15,8 +15,6 @@ use tonic::{
     body::Body,
     transport::{Channel, Endpoint},
 };
-use tower::ServiceExt as _;
-use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use super::{
     etcd_server,
@@ -24,10 +22,6 @@ use super::{
     node::ProcessState,
     ports::{Connection, Port, Route},
     world::{SharedWorld, WORKSTATION, World},
-};
-use crate::{
-    api::{peer_service::PeerService, service::Service},
-    requests::RequestRouter,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,7 +77,7 @@ async fn connect(shared: SharedWorld, route: Route) -> io::Result<TokioIo<Duplex
     let mut world = shared.lock();
     let process = Some(world.process_at(route).ok_or(io::ErrorKind::ConnectionRefused)?);
     let agent = world.agents.get(&to).filter(|_| port != Port::Etcd);
-    let (router, owner) = agent.map(|it| (it.router.clone(), it.crashed.clone())).unzip();
+    let (handle, owner) = agent.map(|it| (it.handle.clone(), it.crashed.clone())).unzip();
     let (broken, (near, far)) = (CancellationToken::new(), tokio::io::duplex(BUFFER_BYTES));
     world.connections.push(Connection { route, process, broken: broken.clone() });
     let tasks = Tasks {
@@ -93,10 +87,10 @@ async fn connect(shared: SharedWorld, route: Route) -> io::Result<TokioIo<Duplex
     };
     let served = shared.clone();
     let service = hyper::service::service_fn(move |request| {
-        let (world, router) = (served.clone(), router.clone());
+        let (world, handle) = (served.clone(), handle.clone());
         async move {
-            Ok::<_, Infallible>(match router {
-                Some(router) => answer(router, request).await,
+            Ok::<_, Infallible>(match handle {
+                Some(handle) => answer(handle, request).await,
                 None => Box::pin(etcd_server::answer(world, to, request)).await,
             })
         }
@@ -114,21 +108,12 @@ async fn connect(shared: SharedWorld, route: Route) -> io::Result<TokioIo<Duplex
     Ok(TokioIo::new(near))
 }
 
-async fn answer(router: RequestRouter, request: http::Request<Incoming>) -> http::Response<Body> {
+async fn answer(agent: AgentHandle, request: http::Request<Incoming>) -> http::Response<Body> {
     // The audit log does not use the simulated disk.
     if request.uri().path().ends_with("/ReportOperation") {
         return tonic::Status::unimplemented("no audit log").into_http();
     }
-    let cluster = router.cluster.clone();
-    let Ok(response) = if request.uri().path().starts_with("/agentpb.Peers/") {
-        let service = PeerService { group: cluster.group.clone().unwrap(), cluster };
-        PeersServer::new(service).oneshot(request).await
-    } else {
-        let service =
-            Service { router, shutdown: watch::Sender::new(false), relay: Arc::default() };
-        AgentServer::new(service).oneshot(request).await
-    };
-    response
+    agent.serve(request.map(Body::new)).await
 }
 
 impl World {

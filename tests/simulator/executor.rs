@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
+    mem::take,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -15,6 +16,7 @@ use futures::{
     future::{BoxFuture, LocalBoxFuture},
     task::AtomicWaker,
 };
+use host::machine::{Executor, with_executor};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::{Duration, sleep};
@@ -45,7 +47,7 @@ impl Spawner {
 
     /// Removes the tasks that have not started.
     pub(super) fn take_all(&self) -> Vec<Task> {
-        std::mem::take(&mut self.queue.lock())
+        take(&mut self.queue.lock())
     }
 
     /// Runs the work in one piece, after a random delay.
@@ -85,6 +87,23 @@ impl Spawner {
     }
 }
 
+/// What a task has started during one poll.
+#[derive(Default)]
+struct Children {
+    tasks: Mutex<Vec<BoxFuture<'static, ()>>>,
+    blocking: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
+}
+
+impl Executor for Children {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.tasks.lock().push(task);
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.blocking.lock().push(work);
+    }
+}
+
 #[derive(Default)]
 struct ReadyTasks {
     ids: Mutex<BTreeSet<usize>>,
@@ -116,7 +135,7 @@ impl Wake for TaskWaker {
 pub(super) async fn run(seed: u64, spawner: &Spawner, script: LocalBoxFuture<'static, ()>) {
     let mut script = Some((CancellationToken::new(), script));
     let mut rng = StdRng::seed_from_u64(!seed);
-    let ready = Arc::new(ReadyTasks::default());
+    let (ready, children) = (Arc::new(ReadyTasks::default()), Arc::new(Children::default()));
     let (mut tasks, mut ids) = (BTreeMap::new(), SCRIPT..);
     let poll_all = poll_fn(|context| {
         for _ in 0..POLLS_MAX {
@@ -136,13 +155,13 @@ pub(super) async fn run(seed: u64, spawner: &Spawner, script: LocalBoxFuture<'st
                 return Poll::Pending;
             };
             let Some(((owner, future), waker)) = tasks.get_mut(&id) else { continue };
-            let (poll, children) = host::simulation::capture_spawns(|| {
+            let poll = with_executor(children.clone(), || {
                 future.as_mut().poll(&mut Context::from_waker(waker))
             });
-            for child in children.tasks {
+            for child in take(&mut *children.tasks.lock()) {
                 spawner.spawn(owner, child);
             }
-            for work in children.blocking {
+            for work in take(&mut *children.blocking.lock()) {
                 spawner.spawn_blocking(owner, work, &mut rng);
             }
             if poll.is_ready() {

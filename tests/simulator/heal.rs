@@ -33,7 +33,7 @@ pub(super) async fn run(operator: &mut Operator) {
     Box::pin(advice::follow(operator)).await;
     check_converged(operator);
     let knows_voters = |world: &World| {
-        crate::quorum_loss::voters(world.log.state()).len() >= world.etcd().voters().count()
+        agent::assembly::voters(world.log.state()).len() >= world.etcd().voters().count()
     };
     assert!(
         operator.wait_until(OPERATION_MAX, knows_voters).await,

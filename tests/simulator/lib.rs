@@ -3,6 +3,7 @@
 //! `schedule` injects requests and faults, and `heal` then requires convergence. `world` holds the
 //! true state of the fake hosts, and checks the safety rules against it. A violation is a panic.
 //! `backups` has a schedule of its own, for clusters with keys and backups.
+#![cfg(test)]
 
 mod advice;
 mod backups;
@@ -21,6 +22,7 @@ mod ports;
 mod preparation;
 mod process;
 mod removal;
+mod replica;
 mod schedule;
 mod storage;
 mod tests;

@@ -10,10 +10,10 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use base::{ClusterId, Epoch, MemberId};
+use base::{ClusterId, Epoch, MemberId, versions::Release};
 use client::{Client, ClientError, ClientOptions};
 use control::{Control, Entry, Task};
-use host::{BoxError, Host, HostFacts, MembershipClient, Restored, simulation::Machine};
+use host::{BoxError, Host, HostFacts, MembershipClient, Restored, machine::Machine};
 use lineage::{Attestation, Blueprint, FenceRequest};
 use rand::RngExt as _;
 use spec::Launch;
@@ -132,6 +132,10 @@ impl Machine for FakeMachine {
         let mut world = self.world.lock();
         world.nodes[self.index].disk.prepared = blueprint.cloned();
         world.log.changed.send_replace(());
+    }
+
+    fn cluster_release(&self) -> Option<Release> {
+        Some(Release::V3_6)
     }
 
     fn node_names(&self) -> Vec<String> {

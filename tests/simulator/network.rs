@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use agent::assembly::{AgentHandle, Network};
 use base::MemberId;
 use client::{ClientError, Member};
 use host::{HostFacts, MembershipClient, PreparationReport, VoterPreview};
 use rand::RngExt as _;
 use tokio::time::{Duration, sleep};
-use tonic::transport::Channel;
+use tonic::{Status, transport::Channel};
 use wire::agentpb::{BackupLocation, GreetResponse, LookRequest, PrepareDataRequest};
 
 use super::{
@@ -16,11 +17,6 @@ use super::{
     other_files::OtherHostFiles,
     ports::Port,
     world::{SharedWorld, World, delay},
-};
-use crate::{
-    api::peer_service::PeerService,
-    group::peers::{Network, PeerError},
-    group_membership::form_group,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,26 +32,21 @@ impl AgentNetwork {
     async fn call<T, F>(
         &self,
         host: &str,
-        handler: impl FnOnce(PeerService) -> F,
-    ) -> Result<T, PeerError>
+        handler: impl FnOnce(AgentHandle) -> F,
+    ) -> Result<T, Status>
     where
-        F: Future<Output = Result<T, PeerError>>,
+        F: Future<Output = Result<T, Status>>,
     {
         let to = self.world.lock().index_of(host);
         if !self.world.lock().can_reach(self.from, to) {
             sleep(CONNECT_TIMEOUT).await;
-            return Err(PeerError::ConnectTimeout(CONNECT_TIMEOUT));
+            return Err(Status::unknown(format!("no connection within {CONNECT_TIMEOUT:?}")));
         }
-        let closed = || PeerError::Failed("connection closed".to_owned());
-        let agent = self
-            .world
-            .lock()
-            .agents
-            .get(&to)
-            .map(|it| (it.router.cluster.clone(), it.crashed.clone()));
-        let (cluster, crashed) = agent.ok_or_else(closed)?;
-        let service = PeerService { group: cluster.group.clone().unwrap(), cluster };
-        let response = Box::pin(handler(service)).await;
+        let closed = || Status::unknown("connection closed");
+        let agent =
+            self.world.lock().agents.get(&to).map(|it| (it.handle.clone(), it.crashed.clone()));
+        let (agent, crashed) = agent.ok_or_else(closed)?;
+        let response = Box::pin(handler(agent)).await;
         if crashed.is_cancelled() { Err(closed()) } else { response }
     }
 }
@@ -82,38 +73,31 @@ impl Network for AgentNetwork {
         })
     }
 
-    async fn handshake(&self, host: &str) -> Result<GreetResponse, PeerError> {
-        self.call(host, |peer| async move {
-            Ok(form_group::handshake(&peer.cluster, &peer.group, false).await)
-        })
-        .await
+    async fn handshake(&self, host: &str) -> Result<GreetResponse, Status> {
+        self.call(host, |peer| async move { Ok(peer.handshake().await) }).await
     }
 
     async fn observe(
         &self,
         host: &str,
         request: LookRequest,
-    ) -> Result<(HostFacts, (u64, u64)), PeerError> {
-        self.call(host, |peer| async move {
-            let received_ms = peer.cluster.now_ms();
-            Ok((peer.observe(request).await?, (received_ms, peer.cluster.now_ms())))
-        })
-        .await
+    ) -> Result<(HostFacts, (u64, u64)), Status> {
+        self.call(host, |peer| async move { peer.observe(request).await }).await
     }
 
     async fn prepare_data(
         &self,
         host: &str,
         request: PrepareDataRequest,
-    ) -> Result<PreparationReport, PeerError> {
-        self.call(host, |peer| async move { Ok(peer.prepare_restore(&request).await?) }).await
+    ) -> Result<PreparationReport, Status> {
+        self.call(host, |peer| async move { peer.prepare_data(request).await }).await
     }
 
-    async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, PeerError> {
+    async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, Status> {
         self.call(host, |peer| async move {
-            host::preview_voters(&peer.cluster.host)
+            host::preview_voters(peer.host())
                 .await
-                .map_err(|error| PeerError::Failed(error.to_string()))
+                .map_err(|error| Status::unknown(error.to_string()))
         })
         .await
     }

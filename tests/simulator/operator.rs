@@ -1,5 +1,6 @@
 //! The simulated operator, who edits the spec and sends requests to the leader agent.
 
+use agent::assembly::{Call, voters};
 use host::problem::AdvisedCommand;
 use spec::LeaderPreference;
 use tokio::{
@@ -16,7 +17,6 @@ use super::{
     node::{BAD_SETTING, READY_TIMEOUT},
     world::{REPAIRS_PER_DAY, SharedWorld, TICK, World},
 };
-use crate::{progress::Origin, requests::Call};
 
 pub(super) const SPEC_FILE: &str = "/simulated/cluster.toml";
 /// The `--timeout` of every request.
@@ -99,7 +99,7 @@ impl Operator {
     /// Restores a backup that is on the host of a recorded voter.
     pub(super) fn restore(&self) -> Call {
         let world = self.world.lock();
-        let voters = crate::quorum_loss::voters(world.log.state());
+        let voters = voters(world.log.state());
         let node =
             world.nodes.iter().find(|it| voters.contains(&it.name)).unwrap_or(&world.nodes[0]);
         Call::Recover(RecoverRequest {
@@ -164,20 +164,19 @@ pub(super) fn send(shared: &SharedWorld, call: Call) -> oneshot::Receiver<Respon
     let Some(agent) = world.log.leader.and_then(|it| world.agents.get(&it)) else {
         return receiver;
     };
-    let (router, shared) = (agent.router.clone(), shared.clone());
+    let (handle, shared) = (agent.handle.clone(), shared.clone());
     world.spawner.spawn(&agent.crashed, async move {
-        let (outcome, text) =
-            match Box::pin(router.to_leader(call, Origin::Agent, "operator")).await {
-                Ok(lines) => {
-                    let mut ends = lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End);
-                    let last = ends.next().await.map(|it| (it.outcome(), it.text));
-                    last.unwrap_or_else(|| (Outcome::Failed, "the leader changed".to_owned()))
-                }
-                Err(status) if status.code() == tonic::Code::Unavailable => {
-                    (Outcome::NoQuorum, status.message().to_owned())
-                }
-                Err(status) => (Outcome::Refused, status.message().to_owned()),
-            };
+        let (outcome, text) = match handle.submit(call, "operator").await {
+            Ok(lines) => {
+                let mut ends = lines.filter_map(Result::ok).filter(|it| it.kind() == Kind::End);
+                let last = ends.next().await.map(|it| (it.outcome(), it.text));
+                last.unwrap_or_else(|| (Outcome::Failed, "the leader changed".to_owned()))
+            }
+            Err(status) if status.code() == tonic::Code::Unavailable => {
+                (Outcome::NoQuorum, status.message().to_owned())
+            }
+            Err(status) => (Outcome::Refused, status.message().to_owned()),
+        };
         shared.lock().note(format_args!("response: {text}"));
         let succeeded = outcome == Outcome::Converged;
         let was_refused = matches!(outcome, Outcome::Refused | Outcome::BadSpec);

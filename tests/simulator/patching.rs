@@ -1,5 +1,6 @@
 //! Patch jobs, which run `drain --until-reboot && reboot` on a host.
 
+use agent::assembly::Call;
 use tokio::time::{Duration, Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use wire::agentpb::DrainRequest;
@@ -9,7 +10,6 @@ use super::{
     process::bring_up,
     world::{SharedWorld, World, delay},
 };
-use crate::requests::Call;
 
 /// How long a job repeats its request among other faults.
 pub(super) const JOB_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Assembles an agent from its real parts and starts its tasks. The counterpart of `run`.
+//! Starts a real agent on a fake machine and network. The counterpart of `agent::run`.
 
 use std::{
     path::Path,
@@ -9,36 +9,22 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use agent::assembly::{AgentHandle, Parts};
 use base::Clock;
-use control::simulation::Replica;
 use host::HostSettings;
 use rand::RngExt as _;
 use tokio::{
-    runtime::Handle,
     sync::mpsc,
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    executor::Spawner,
     machine::FakeMachine,
     network::AgentNetwork,
     node::Link,
+    replica::Replica,
     world::{Agent, STATE_DIR, SharedWorld, delay},
-};
-use crate::{
-    background, backups,
-    cluster::AgentContext,
-    group::{
-        AgentGroup, joining::Joining, peers::Peers, superseded::Superseded,
-        transport::RaftTransport,
-    },
-    maintenance::{comparison, slow_leader::SlowLeader},
-    reconcile::{REQUESTS_MAX, Reconciler},
-    recovery::salvage::FromBackups,
-    requests::RequestRouter,
-    runtime_thread::RuntimeThread,
 };
 
 #[derive(Debug)]
@@ -95,35 +81,34 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     let (proposer, mut proposals) = mpsc::channel(64);
     let state = world.log.state_at(node.applied).clone();
     let replica = Replica::new(index as u64 + 1, nonce, state, settings.clock.clone(), proposer);
-    let cluster = assemble(
-        &node.host,
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("agent.toml");
+    let (mut file, _warnings) = spec::agent_file::load(&path).unwrap();
+    file.host.clone_from(&node.host);
+    let parts = Parts {
+        file,
         settings,
-        &replica,
-        AgentNetwork { world: shared.clone(), from: index },
-    );
-    let machine = FakeMachine {
-        world: shared.clone(),
-        index,
-        boot_id: node.boot_id(),
-        host: Arc::downgrade(&cluster.host),
-        control: cluster.control.clone(),
+        control: replica.control.clone(),
+        local_agent: replica.local_agent(),
+        network: Box::new(AgentNetwork { world: shared.clone(), from: index }),
     };
-    host::simulation::attach(&cluster.host, Arc::new(machine));
+    let (handle, reconciler) = AgentHandle::new(parts, &|host| {
+        let (world, control) = (shared.clone(), replica.control.clone());
+        let (boot_id, host) = (node.boot_id(), Arc::downgrade(host));
+        Arc::new(FakeMachine { world, index, boot_id, host, control })
+    });
 
     let (crashed, spawner) = (CancellationToken::new(), &world.spawner);
-    let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-    let reconciler = Box::pin(Reconciler::new(cluster.clone(), inbox).run());
     spawner.spawn(&crashed, async { reconciler.await.expect("the reconciler does not fail") });
-    let salvager = Arc::new(FromBackups(cluster.clone()));
-    spawner.spawn(&crashed, host::run_preparations(cluster.host.clone(), salvager.clone()));
-    spawner.spawn(&crashed, host::run_tasks(cluster.host.clone(), salvager));
+    spawner.spawn(&crashed, host::run_preparations(handle.host().clone(), handle.salvager()));
+    spawner.spawn(&crashed, host::run_tasks(handle.host().clone(), handle.salvager()));
     spawner.spawn(&crashed, follow_log(shared.clone(), index));
     if world.storage.is_some() {
-        start_backup_tasks(spawner, &crashed, &cluster);
+        for task in handle.backup_tasks() {
+            spawner.spawn(&crashed, task);
+        }
     }
     if world.has_preference() {
-        spawner
-            .spawn(&crashed, Box::pin(background::drive(SlowLeader::default(), cluster.clone())));
+        spawner.spawn(&crashed, handle.leadership_task());
     }
     // A proposal can be committed after its proposer has crashed.
     let shared = shared.clone();
@@ -133,32 +118,7 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
             shared.lock().propose(index, proposal);
         }
     });
-    world.agents.insert(
-        index,
-        Agent {
-            router: RequestRouter { cluster, requests },
-            replica,
-            crashed,
-            channels: [].into(),
-        },
-    );
-}
-
-/// Starts the backup tasks of an agent, as `run` does.
-fn start_backup_tasks(spawner: &Spawner, agent: &CancellationToken, cluster: &Arc<AgentContext>) {
-    macro_rules! periodic {
-        ($($task:ty),*) => {
-            $(spawner.spawn(agent, Box::pin(background::drive(<$task>::default(), cluster.clone())));)*
-        };
-    }
-    periodic!(backups::Schedule, backups::Repair, backups::SpaceBudget, backups::Conflicts);
-    periodic!(
-        backups::RecorderCheck,
-        backups::Uploads,
-        backups::kit::Kits,
-        comparison::ComparisonTask
-    );
-    spawner.spawn(agent, Box::pin(backups::record_deltas(cluster.clone())));
+    world.agents.insert(index, Agent { handle, replica, crashed, channels: [].into() });
 }
 
 async fn follow_log(world: SharedWorld, index: usize) {
@@ -170,39 +130,4 @@ async fn follow_log(world: SharedWorld, index: usize) {
         world.lock().deliver(index);
         changed.changed().await.expect("the log outlives the agents");
     }
-}
-
-fn assemble(
-    host: &str,
-    settings: HostSettings,
-    replica: &Replica,
-    network: AgentNetwork,
-) -> Arc<AgentContext> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("simulation/agent.toml");
-    let (mut file, _warnings) = spec::agent_file::load(&path).unwrap();
-    host.clone_into(&mut file.host);
-    let (control, HostSettings { disk, state_dir, .. }) = (replica.control.clone(), &settings);
-    let peers = Arc::new(Peers::simulated(Box::new(network)));
-    let transport = Arc::new(RaftTransport::new(peers.clone(), Handle::current()));
-    let superseded = Superseded::new(control.clone(), transport.clone(), disk.clone(), state_dir);
-    superseded.has_asked.send_replace(true);
-    let joining = Joining::read(disk.clone(), state_dir);
-    let group = AgentGroup::new(
-        file,
-        replica.local_agent(),
-        RuntimeThread::current(),
-        peers,
-        transport,
-        superseded,
-        joining,
-    );
-    let (events, _) = mpsc::channel(1);
-    AgentContext::new(
-        settings,
-        control,
-        Some(Arc::new(group)),
-        events,
-        bucket::Variables::default(),
-        Handle::current(),
-    )
 }

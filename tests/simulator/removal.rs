@@ -1,12 +1,12 @@
 //! Loses the quorum after etcd has removed a stopped member, but before the agents have recorded that.
 
+use agent::assembly::{self, Call};
 use wire::agentpb::StopRequest;
 
 use super::{
     operator::{OPERATION_MAX, Operator, TIMEOUT_MS},
     schedule::{self, Fault, inject},
 };
-use crate::{quorum_loss, requests::Call};
 
 /// Marks a run in which the agents still counted the removed member when the quorum was lost.
 pub(super) const UNRECORDED: &str = "unrecorded removal";
@@ -25,7 +25,7 @@ pub(super) async fn run(operator: &mut Operator) {
     inject(&world, Fault::AgentCrash, leader);
     (0..size / 2).for_each(|index| inject(&world, Fault::DiskLoss, index));
     let world = &mut *world.lock();
-    if quorum_loss::voters(world.log.state()).len() > size {
+    if assembly::voters(world.log.state()).len() > size {
         world.coverage.insert(UNRECORDED);
     }
 }

@@ -1,5 +1,6 @@
 //! Forms a cluster, and then subjects it to a random series of requests and faults.
 
+use agent::assembly::Call;
 use control::recovery::Phase;
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use tokio::time::{Duration, Instant, sleep};
@@ -16,7 +17,6 @@ use super::{
     process::bring_up,
     world::{SharedWorld, TICK, World, delay},
 };
-use crate::requests::Call;
 
 /// The longest wait for a trigger.
 const TRIGGER_MAX: Duration = Duration::from_secs(10);
@@ -236,7 +236,7 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
         Fault::Election => world.elect(),
         Fault::Interrupt => {
             if let Some(agent) = world.log.leader.and_then(|it| world.agents.get(&it)) {
-                agent.router.cluster.interrupt(world.log.state().goal_number);
+                agent.handle.interrupt(world.log.state().goal_number);
             }
         }
         Fault::AgentCrash => world.crash_agent(index),

@@ -13,8 +13,8 @@ use std::{
     sync::Arc,
 };
 
+use agent::{StatusReport, assembly::AgentHandle};
 use base::{Epoch, MemberId};
-use control::simulation::Replica;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use spec::LeaderPreference;
@@ -28,9 +28,9 @@ use super::{
     executor::Spawner,
     node::{Link, Node},
     ports::{Connection, Port},
+    replica::Replica,
     storage::Storage,
 };
-use crate::{requests::RequestRouter, status::StatusReport};
 
 pub(super) const TICK: Duration = Duration::from_millis(200);
 pub(super) const STATE_DIR: &str = "/simulated/agent";
@@ -43,7 +43,7 @@ pub(super) type SharedWorld = Arc<Mutex<World>>;
 
 /// A running agent process.
 pub(super) struct Agent {
-    pub(super) router: RequestRouter,
+    pub(super) handle: AgentHandle,
     pub(super) replica: Replica,
     pub(super) crashed: CancellationToken,
     /// By the called host and its port.
@@ -235,7 +235,7 @@ impl World {
         }
         for (index, agent) in &self.agents {
             if before[*index] != after[*index] {
-                agent.router.cluster.host.touch();
+                agent.handle.host().touch();
             }
         }
         self.step_storage();

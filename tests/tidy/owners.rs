@@ -64,10 +64,9 @@ const OWNERS: &[(&str, &[&str], &str)] = &[
 #[test]
 fn rules_about_data_are_not_copied() {
     let all = MANAGER.iter().flat_map(|name| files(&super::crate_dir(name), ".rs"));
-    let sources =
-        all.map(|path| (short(&path), code(&read(&path)).to_owned())).filter(|(name, _)| {
-            !["/tests", "fixture", "/simulation"].iter().any(|it| name.contains(it))
-        });
+    let sources = all
+        .map(|path| (short(&path), code(&read(&path)).to_owned()))
+        .filter(|(name, _)| !["/tests", "fixture"].iter().any(|it| name.contains(it)));
     let sources = Vec::from_iter(sources);
     let mut faults = Vec::new();
     for (piece, owners, instead) in OWNERS {

@@ -332,8 +332,6 @@ fn the_manager_does_not_search_for_its_own_wording() {
     let is_exempt = |path: &Path| {
         ["tests.rs", "compat.rs", "legacy.rs"].iter().any(|name| path.ends_with(name))
             || short(path).contains("/tests/")
-            // The simulator is a test, which checks what an operator is told.
-            || short(path).starts_with("src/manager/agent/simulation/")
     };
     let paths = MANAGER.iter().flat_map(|name| files(&super::crate_dir(name), ".rs"));
     let sources =

@@ -73,9 +73,7 @@ pub(crate) use repair::Repair;
 pub(crate) use retention_change::retention_risks;
 pub(crate) use schedule::Schedule;
 pub(crate) use space::SpaceBudget;
-#[cfg(test)]
-pub(crate) use stage::BUILT;
-pub use stage::staged_number;
+pub use stage::{BUILT, staged_number};
 pub(crate) use stage::{remove_built, reserve_built, stage, watched_disk};
 pub(crate) use take::BackupKind;
 pub(crate) use upload::Uploads;

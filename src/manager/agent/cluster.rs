@@ -41,7 +41,7 @@ use crate::{
         summaries::Summaries,
         task_board::TaskBoard,
     },
-    group::{AgentGroup, clocks::Clocks},
+    group::{AgentGroup, clocks::Clocks, peers::Network},
     history::History,
 };
 
@@ -126,8 +126,8 @@ impl AgentContext {
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn simulated_network(&self) -> Option<&dyn crate::group::peers::Network> {
+    /// The replacement for the real network, if this agent was given one.
+    pub(crate) fn network(&self) -> Option<&dyn Network> {
         self.group.as_ref()?.peers.network.as_deref()
     }
 

@@ -20,6 +20,7 @@
 mod accounts;
 mod admission;
 mod api;
+pub mod assembly;
 pub mod audit;
 mod background;
 mod backups;
@@ -56,9 +57,6 @@ mod state_dir;
 mod status;
 mod task_set;
 mod units;
-
-#[cfg(test)]
-mod simulation;
 
 pub use accounts::{
     call::{UserList, UserRow},

@@ -98,7 +98,7 @@ pub(crate) fn lost_majority(state: &ControlState, observation: &Observation) -> 
 }
 
 /// The nodes that vote, according to the control state.
-pub(crate) fn voters(state: &ControlState) -> Vec<String> {
+pub fn voters(state: &ControlState) -> Vec<String> {
     let Some(lineage) = state.formed_lineage() else { return Vec::new() };
     let votes = |node: &&str| lineage.joined.get(*node).is_none_or(|joined| joined.votes);
     lineage.members().filter(votes).map(str::to_owned).collect()

@@ -30,7 +30,7 @@ use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use wire::agentpb::{AdoptRequest, InterruptRequest, Progress, progress::Outcome};
 
-pub(crate) use self::call::Call;
+pub use self::call::Call;
 use crate::{
     backups,
     cluster::AgentContext,

@@ -7,7 +7,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// Dropping the value stops the thread.
 #[derive(Debug)]
 pub(crate) struct RuntimeThread {
-    /// `None` only during `drop`, or in the simulator.
+    /// `None` only during `drop`, or without a thread.
     runtime: Option<Runtime>,
     handle: Handle,
 }
@@ -21,7 +21,6 @@ impl RuntimeThread {
     }
 
     /// Uses the caller's runtime instead of a thread.
-    #[cfg(test)]
     pub(crate) fn current() -> Self {
         Self { runtime: None, handle: Handle::current() }
     }

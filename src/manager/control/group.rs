@@ -3,9 +3,8 @@
 //! agents.
 
 pub(crate) mod commit;
+pub mod external;
 mod log;
-#[cfg(feature = "simulation")]
-pub mod simulation;
 
 #[cfg(test)]
 mod tests;

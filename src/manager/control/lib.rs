@@ -48,9 +48,7 @@ pub use entry::{
 };
 pub use error::ControlError;
 pub use event_terms::{EventKind, EventOutcome};
-#[cfg(feature = "simulation")]
-pub use group::simulation;
-pub use group::{Control, Leadership, commit::keep_mark};
+pub use group::{Control, Leadership, commit::keep_mark, external};
 pub use local_agent::{Contact, GroupProposal, GroupStatus, LocalAgent};
 pub use mark::{ControlMark, Marks};
 pub use state::{

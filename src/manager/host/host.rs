@@ -2,7 +2,6 @@
 //! the crate shares.
 
 mod delegated;
-#[cfg(feature = "simulation")]
 pub(crate) mod machine;
 mod other_hosts;
 pub(crate) mod preparation;
@@ -114,7 +113,6 @@ pub struct Host {
     /// Why guards or records of stock etcd members cannot be maintained.
     pub(crate) stock_warnings: Mutex<Vec<String>>,
     /// If set, it replaces the processes and data directories.
-    #[cfg(feature = "simulation")]
     pub(crate) machine: std::sync::OnceLock<Arc<dyn machine::Machine>>,
 }
 
@@ -161,7 +159,6 @@ impl Host {
             boot_check: BootCheck::default(),
             stock_lock: Mutex::default(),
             stock_warnings: Mutex::default(),
-            #[cfg(feature = "simulation")]
             machine: std::sync::OnceLock::new(),
         })
     }
@@ -257,7 +254,6 @@ impl Host {
     /// Like [`Self::keep_nodes`], but regardless of the boot check and the other hosts. For callers
     /// that will only stop nodes.
     pub async fn supervise_nodes(self: &Arc<Self>, spec: Option<&ClusterSpec>) {
-        #[cfg(feature = "simulation")]
         if self.machine.get().is_some() {
             return;
         }

@@ -19,14 +19,13 @@ mod discovery;
 mod error;
 mod host;
 pub mod inspection;
+pub mod machine;
 mod member_client;
 mod membership;
 mod observe;
 mod probe;
 pub mod problem;
 mod recovery;
-#[cfg(feature = "simulation")]
-pub mod simulation;
 mod spawn;
 mod start_error;
 mod storage;

@@ -85,7 +85,6 @@ impl Sources<'_> {
 
 /// Observes all nodes of this host.
 pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTarget) -> HostFacts {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine.observe().await;
     }

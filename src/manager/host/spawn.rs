@@ -1,34 +1,43 @@
-//! Starts tasks and blocking work in a way that lets the simulator schedule them, and end them with
-//! their agent.
+//! Starts tasks and blocking work: on Tokio, unless the caller runs under another [`Executor`].
 
-use std::io;
+use std::{cell::RefCell, io, sync::Arc};
 
-#[cfg(feature = "simulation")]
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
-/// What simulated code has asked to start.
-#[cfg(feature = "simulation")]
-#[derive(Default)]
-#[expect(missing_debug_implementations, reason = "it holds only closures")]
-pub struct Captured {
-    pub tasks: Vec<BoxFuture<'static, ()>>,
-    pub blocking: Vec<Box<dyn FnOnce() + Send>>,
+/// A replacement for Tokio's scheduler.
+pub trait Executor: Send + Sync {
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
 }
 
-#[cfg(feature = "simulation")]
 thread_local! {
-    static CAPTURED: std::cell::Cell<Option<Captured>> = const { std::cell::Cell::new(None) };
+    static EXECUTOR: RefCell<Option<Arc<dyn Executor>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, and passes everything that it starts through this module to `executor`.
+pub fn with_executor<T>(executor: Arc<dyn Executor>, work: impl FnOnce() -> T) -> T {
+    EXECUTOR.set(Some(executor));
+    let result = work();
+    EXECUTOR.set(None);
+    result
+}
+
+/// `None` also while the thread exits.
+fn executor() -> Option<Arc<dyn Executor>> {
+    EXECUTOR.try_with(|it| it.borrow().clone()).ok()?
 }
 
 /// Like [`tokio::spawn`], for code that also runs in the simulator.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    #[cfg(feature = "simulation")]
-    if let Some(mut captured) = CAPTURED.take() {
-        captured.tasks.push(Box::pin(task));
-        return CAPTURED.set(Some(captured));
+    spawn_boxed(Box::pin(task));
+}
+
+fn spawn_boxed(task: BoxFuture<'static, ()>) {
+    match executor() {
+        Some(executor) => executor.spawn(task),
+        None => drop(tokio::spawn(task)),
     }
-    tokio::spawn(task);
 }
 
 /// Like [`spawn`], for a task that ends when the receiver of its result is dropped.
@@ -53,19 +62,10 @@ pub fn spawn_owned<T: Send + 'static>(
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    #[cfg(feature = "simulation")]
-    if let Some(mut captured) = CAPTURED.take() {
+    if let Some(executor) = executor() {
         let (sender, result) = oneshot::channel();
-        captured.blocking.push(Box::new(move || drop(sender.send(work()))));
-        CAPTURED.set(Some(captured));
+        executor.spawn_blocking(Box::new(move || drop(sender.send(work()))));
         return result.await.map_err(io::Error::other);
     }
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
-}
-
-/// Runs `work`, and returns what it passed to this module instead of starting it.
-#[cfg(feature = "simulation")]
-pub fn capture_spawns<T>(work: impl FnOnce() -> T) -> (T, Captured) {
-    CAPTURED.set(Some(Captured::default()));
-    (work(), CAPTURED.take().unwrap_or_default())
 }

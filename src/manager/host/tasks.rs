@@ -127,7 +127,6 @@ async fn perform(
     task: &Task,
     salvager: &dyn Salvager,
 ) -> Result<String, TaskError> {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine
             .perform(name, task)

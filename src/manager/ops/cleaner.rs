@@ -20,8 +20,7 @@ impl Cleaner {
     /// `None` if there is no shell, as in some containers.
     #[expect(clippy::disallowed_methods, reason = "a shell that outlives this process")]
     pub(crate) fn start(path: &Path) -> Option<Self> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::is_simulated() {
+        if crate::workstation::is_replaced() {
             return None;
         }
         let mut shell = Command::new("/bin/sh");

@@ -41,8 +41,7 @@ impl Environment {
         url: &StoreUrl,
         file: Option<&Path>,
     ) -> Result<Bucket, ConfigError> {
-        #[cfg(feature = "simulation")]
-        if let Some(objects) = crate::simulation::ask(|it| it.objects()) {
+        if let Some(objects) = crate::workstation::ask(|it| it.objects()) {
             return Ok(Bucket::new(url.clone(), objects));
         }
         let variables = self.variables.with_default_profile();

@@ -35,6 +35,5 @@ pub mod rebuild;
 pub mod reporter;
 pub mod rescue;
 pub mod restore;
-#[cfg(feature = "simulation")]
-pub mod simulation;
 pub mod unmanaged;
+pub mod workstation;

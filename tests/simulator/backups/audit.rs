@@ -1,5 +1,6 @@
 //! Compares what `status` reports as protected with what the files restore (invariants 1, 2 and 4).
 
+use agent::StatusReport;
 use backup::{BackupId, Catalog, Deletion, FileId, Reason, Revisions, Route, StillNeeded};
 use base::Epoch;
 use host::problem::ProblemCode;
@@ -11,12 +12,9 @@ use tokio::{
 
 use super::truth::restored;
 use crate::{
-    simulation::{
-        process::wall_ms,
-        storage::Promises,
-        world::{SharedWorld, World, delay},
-    },
-    status::{StatusReport, gather::gather},
+    process::wall_ms,
+    storage::Promises,
+    world::{SharedWorld, World, delay},
 };
 
 /// The time within which the agents notice a missing file, also in the bucket.
@@ -65,9 +63,9 @@ pub(super) async fn audit(shared: &SharedWorld) -> Option<StatusReport> {
     {
         let world = &mut *shared.lock();
         let agent = world.agents.get(&world.rng.random_range(0..world.nodes.len()))?;
-        let cluster = agent.router.cluster.clone();
+        let handle = agent.handle.clone();
         world.spawner.spawn(&agent.crashed, async move {
-            drop(sender.send(Box::pin(gather(&cluster)).await));
+            drop(sender.send(handle.status().await));
         });
     }
     let report = report.await.ok()?;
@@ -153,7 +151,7 @@ fn check_contents(world: &mut World, catalog: &Catalog, range: Revisions) {
 }
 
 impl World {
-    pub(in crate::simulation) fn may_be_corrupt(&mut self, state: BackupId) -> bool {
+    pub(crate) fn may_be_corrupt(&mut self, state: BackupId) -> bool {
         self.storage()
             .promises
             .corrupt_since

@@ -2,12 +2,13 @@
 
 use std::iter::repeat_n;
 
+use agent::assembly::BackupWarnings;
 use backup::{BackupId, FileId, Revisions};
 use host::problem::{ProblemCode, Subject};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{audit::audit, faults};
-use crate::simulation::{heal, operator::Operator, world::World};
+use crate::{heal, operator::Operator, world::World};
 
 /// The longest back-off of a backup task is ten minutes.
 const CALM_MAX: Duration = Duration::from_secs(15 * 60);
@@ -100,15 +101,13 @@ fn lacks_kit(world: &mut World) -> Option<usize> {
 fn excused_warnings(world: &mut World) -> Vec<(ProblemCode, Subject)> {
     let may_conflict = world.storage().promises.corrupt_since.is_some();
     let hosts = world.agents.iter().flat_map(|(index, agent)| {
-        let deltas = agent.router.cluster.backups.deltas.lock();
-        let is_closed = deltas.gap.as_ref().is_some_and(|gap| gap.closed.is_some());
         // A refill cannot choose between the versions either.
-        let refills = agent.router.cluster.backups.repair_warnings.lock().len();
-        let of_recorder =
-            usize::from(is_closed) + usize::from(may_conflict && deltas.conflict.is_some());
+        let BackupWarnings { has_closed_gap, has_conflict, failed_refills } =
+            agent.handle.backup_warnings();
+        let of_recorder = usize::from(has_closed_gap) + usize::from(may_conflict && has_conflict);
         let codes = repeat_n(ProblemCode::WritesNotRecorded, of_recorder).chain(repeat_n(
             ProblemCode::BackupTaskFailing,
-            if may_conflict { refills } else { 0 },
+            if may_conflict { failed_refills } else { 0 },
         ));
         codes.map(|code| (code, Subject::Host(world.nodes[*index].host.clone())))
     });

@@ -4,10 +4,7 @@ use tokio::{sync::oneshot, time::Duration};
 use tokio_stream::StreamExt as _;
 use wire::agentpb::progress::{Kind, Outcome};
 
-use crate::{
-    backups::{self, BackupKind},
-    simulation::{operator::Operator, world::SharedWorld},
-};
+use crate::{operator::Operator, world::SharedWorld};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Command {
@@ -33,18 +30,13 @@ pub(super) fn start(
     let (mut world, (sender, result)) = (shared.lock(), oneshot::channel());
     world.note(format_args!("command {command:?} on host {}", index + 1));
     let Some(agent) = world.agents.get(&index) else { return result };
-    let (cluster, shared) = (agent.router.cluster.clone(), shared.clone());
+    let (handle, shared) = (agent.handle.clone(), shared.clone());
     world.spawner.spawn(&agent.crashed, async move {
         let (lines, situation) = match command {
-            Command::Create => (
-                Box::pin(backups::create(cluster, BackupKind::Manual, true)).await,
-                "backup create",
-            ),
-            Command::Verify => {
-                (Box::pin(backups::inspect(cluster, String::new(), true)).await, "backup verify")
-            }
+            Command::Create => (handle.create_backup().await, "backup create"),
+            Command::Verify => (handle.verify_latest_backup().await, "backup verify"),
             Command::Prune => {
-                let report = Box::pin(backups::prune_on_request(cluster, true)).await;
+                let report = handle.prune_backups().await;
                 return shared
                     .lock()
                     .coverage

@@ -1,5 +1,6 @@
 //! The loss of a majority of the members, and of all hosts.
 
+use agent::assembly::{BUILT, Call};
 use backup::{Catalog, ListedLocation, Route};
 use disk::Disk as _;
 use ops::outcome::{HELD, OK};
@@ -11,14 +12,11 @@ use super::{
     workstation::{self, Options},
 };
 use crate::{
-    requests::Call,
-    simulation::{
-        node::Link,
-        operator::{Operator, recover_request},
-        process::bring_up,
-        schedule::{self, Fault},
-        world::{World, delay},
-    },
+    node::Link,
+    operator::{Operator, recover_request},
+    process::bring_up,
+    schedule::{self, Fault},
+    world::{World, delay},
 };
 
 /// Two members lose their data, after the third has missed some writes.
@@ -100,7 +98,7 @@ pub(super) async fn rebuild(operator: &Operator) {
     );
     world.coverage.insert("rebuild from the bucket");
     let file = world.log.state().recoveries.last().and_then(|it| it.request.snapshot.clone());
-    let is_built = file.is_some_and(|it| it.path.ends_with(crate::backups::BUILT));
+    let is_built = file.is_some_and(|it| it.path.ends_with(BUILT));
     world.coverage.extend(is_built.then_some("rebuild reads the bucket on a host"));
     world.coverage.extend(options.revision.is_none().then_some("latest state restored"));
 }

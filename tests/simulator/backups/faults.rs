@@ -9,7 +9,7 @@ use rand::{RngExt as _, seq::IndexedRandom as _};
 use tokio::time::{Duration, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::simulation::{
+use crate::{
     process::bring_up,
     storage::settings::OffHost,
     world::{SharedWorld, World},
@@ -123,8 +123,7 @@ pub(super) fn end(shared: &SharedWorld, fault: Fault, index: usize) {
 
 impl World {
     fn has_registered_directory(&mut self, index: usize) -> bool {
-        let register =
-            std::path::Path::new(crate::simulation::world::STATE_DIR).join("backup-folders");
+        let register = std::path::Path::new(crate::world::STATE_DIR).join("backup-folders");
         let is_registered = self.nodes[index].system_disk.exists(&register).unwrap();
         self.coverage.extend(is_registered.then_some("unmounted disk"));
         is_registered

@@ -16,7 +16,7 @@ use super::{
     restore::checked,
     workstation::Options,
 };
-use crate::simulation::{operator::Operator, process::bring_up, world::World};
+use crate::{operator::Operator, process::bring_up, world::World};
 
 /// Within this time, a write or a backup reaches every location.
 const STORED: Duration = Duration::from_secs(10);

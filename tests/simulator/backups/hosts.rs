@@ -14,7 +14,7 @@ use super::{
     restore::{checked, choose},
     workstation::Options,
 };
-use crate::simulation::{
+use crate::{
     operator::Operator,
     ports::Port,
     process::bring_up,

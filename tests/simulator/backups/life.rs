@@ -10,7 +10,7 @@ use super::{
     faults::{self, Fault, Harm},
     restore, trials, workstation, writes,
 };
-use crate::simulation::{
+use crate::{
     operator::Operator,
     schedule::{self, Fault as HostFault},
     world::{SharedWorld, delay},
@@ -67,7 +67,7 @@ const EVENTS: [(Event, u32); 30] = [
     (Event::Storage(Fault::Harm(Harm::Rot)), 1),
 ];
 
-pub(in crate::simulation) async fn run(operator: &mut Operator) {
+pub(crate) async fn run(operator: &mut Operator) {
     schedule::start(operator).await;
     let world = operator.world.clone();
     let count = {

@@ -10,7 +10,7 @@ use rand::RngExt as _;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::workstation::{self, COMMAND_MAX, LOST, Options, Printed};
-use crate::simulation::{node::Link, operator::Operator, process::bring_up, world::World};
+use crate::{node::Link, operator::Operator, process::bring_up, world::World};
 
 /// The longest time for which one failed host may keep the others stopped.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -104,7 +104,7 @@ pub(super) async fn run(operator: &Operator, agent: usize) {
 }
 
 /// Follows the advice for a cluster that has lost all its data: the latest state, or else any.
-pub(in crate::simulation) async fn after_loss(operator: &Operator, agent: usize) {
+pub(crate) async fn after_loss(operator: &Operator, agent: usize) {
     let options = Options { agent, ..Options::default() };
     if checked(operator, None, options).await.status != OK
         && let Some(state) = choose(operator, agent).await

@@ -1,6 +1,6 @@
 //! The entry points of the simulation of backups.
 
-use crate::simulation::{
+use crate::{
     Report, Script, run_script,
     tests::{check, check_replay, require, variable},
 };

@@ -15,7 +15,7 @@ use super::{
     restore::checked,
     workstation::{self, Options},
 };
-use crate::simulation::{
+use crate::{
     operator::Operator,
     storage::settings::{DIRECTORY, OffHost},
     world::{World, delay},

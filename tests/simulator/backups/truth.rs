@@ -7,7 +7,7 @@ use backup::{Catalog, History, ListedLocation, Revisions, Route, Store};
 use base::Epoch;
 use disk::sim::SimDisk;
 
-use crate::simulation::{
+use crate::{
     storage::{
         keys::KeySpace,
         objects::{in_bucket, in_directory},
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// The true listings, unless an agent may miss some of their files without knowing it.
-    pub(in crate::simulation) fn surely_listed(&mut self) -> Option<Vec<ListedLocation>> {
+    pub(crate) fn surely_listed(&mut self) -> Option<Vec<ListedLocation>> {
         let storage = self.storage();
         let is_off = storage.disks.iter().any(|it| it.backups.is_off());
         let is_sure = !is_off

@@ -1,6 +1,11 @@
 //! The operator's machine, which runs the real commands of the crate `ops`.
 
-use std::{io, path::Path, rc::Rc, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    rc::Rc,
+    sync::Arc,
+};
 
 use futures::future::LocalBoxFuture;
 use ops::{
@@ -15,7 +20,7 @@ use ops::{
     rebuild::source::{RebuildSource, SourceRequest},
     reporter::{Interrupt, Output, Reporter},
     restore::RestoreRequest,
-    simulation::{Workstation, run_on},
+    workstation::{Workstation, run_on},
 };
 use tokio::{
     task::JoinHandle,
@@ -24,7 +29,7 @@ use tokio::{
 use tonic::{Streaming, transport::Channel};
 use wire::agentpb::{BackupLocation, Progress, agent_client::AgentClient, progress::Kind};
 
-use crate::simulation::{
+use crate::{
     connections,
     operator::{OPERATION_MAX, Operator, SPEC_FILE},
     other_files::OtherHostFiles,
@@ -89,6 +94,14 @@ impl Workstation for Machine {
 
     fn objects(&self) -> Arc<dyn bucket::Objects> {
         Arc::new(self.world.lock().storage().bucket_from(WORKSTATION))
+    }
+
+    fn pki_dir(&self) -> PathBuf {
+        Path::new(PENDING).parent().unwrap().to_owned()
+    }
+
+    fn new_issuers(&self) -> Vec<(String, String)> {
+        vec![Default::default()]
     }
 }
 

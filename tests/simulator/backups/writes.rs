@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rand::{Rng as _, RngExt as _};
 
-use crate::simulation::{
+use crate::{
     storage::keys::ttl_of,
     world::{SharedWorld, World, delay},
 };

@@ -8,7 +8,7 @@ use plan::{
 };
 
 use super::FakeMachine;
-use crate::simulation::{
+use crate::{
     node::{BAD_SETTING, Node, ProcessState, RESTART_LIMIT, setting},
     world::World,
 };
@@ -27,7 +27,7 @@ impl FakeMachine {
             serving.filter(|_| is_voter).map(|it| it.members.iter().map(listed).collect());
         let observation = NodeObservation {
             name: node.name.clone(),
-            process: host::simulation::process_fact(&host, &node.name, process),
+            process: host::machine::process_fact(&host, &node.name, process),
             data_dir: Fact::Known(node.data_dir(state.lineage().map_or_default(|it| it.epoch))),
             health: Fact::Known(
                 serving

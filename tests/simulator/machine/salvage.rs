@@ -5,11 +5,11 @@ use std::{io, path::Path, sync::Arc};
 use backup::{Catalog, read_snapshot};
 use base::Epoch;
 use disk::Disk;
-use host::{BoxError, ImageFacts, LogImage, Salvager as _, SeedLog};
+use host::{BoxError, ImageFacts, LogImage, SeedLog};
 use lineage::{Access, Attempt, Point, SeedState};
 
 use super::FakeMachine;
-use crate::{recovery::salvage::FromBackups, simulation::storage::keys::KeySpace};
+use crate::storage::keys::KeySpace;
 
 /// The keys that a member has stored. All its entries are committed.
 struct FakeLog {
@@ -41,16 +41,16 @@ impl FakeMachine {
         attempt: Attempt,
         new: Epoch,
     ) -> Result<ImageFacts, BoxError> {
-        let (log, cluster, recorded) = {
+        let (log, salvager, recorded) = {
             let world = &mut *self.world.lock();
             let keys = world.etcd().keys.until(world.nodes[self.index].revision.max(1));
             let recorded = world.surely_listed().map(Catalog::new).and_then(|it| it.ranges().pop());
             let recorded =
                 recorded.map(|it| it.last).filter(|it| it.epoch == world.etcd().epoch.get());
             let log = FakeLog { disk: self.host().settings.disk.clone(), keys };
-            (log, world.agents[&self.index].router.cluster.clone(), recorded)
+            (log, world.agents[&self.index].handle.salvager(), recorded)
         };
-        let facts = FromBackups(cluster).salvage(attempt, &log).await?;
+        let facts = salvager.salvage(attempt, &log).await?;
         let salvage = self.control.state().recovery.as_ref().and_then(|it| it.salvage.clone());
         let world = &mut *self.world.lock();
         if let Some((salvage, recorded)) = salvage.zip(recorded)

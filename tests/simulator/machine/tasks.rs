@@ -12,7 +12,7 @@ use spec::DataPaths;
 use supervise::{NodeDir, ShimConfig};
 
 use super::FakeMachine;
-use crate::simulation::{
+use crate::{
     etcd::FIRST_ENTRY,
     node::{MemberData, Node},
     world::{BUILT_LATE, STATE_DIR, World},
@@ -31,7 +31,7 @@ impl FakeMachine {
         match task {
             Task::Start { data_dir, epoch, launch, .. } => {
                 let paths = DataPaths { data_dir: data_dir.into(), wal_dir: None };
-                let config = host::simulation::start_config(
+                let config = host::machine::start_config(
                     &self.host(),
                     &world.nodes[index].name,
                     &paths,
@@ -123,7 +123,7 @@ impl FakeMachine {
                 let recovery = state.recovery.as_ref().unwrap();
                 let image = recovery.image.as_ref().unwrap();
                 let blueprint = host::blueprint(&state, recovery, choice, image, members);
-                if host::simulation::claims_prepared(&self.host(), &node.name, choice, &blueprint)
+                if host::machine::claims_prepared(&self.host(), &node.name, choice, &blueprint)
                     && node.disk.prepared.is_some()
                 {
                     node.disk.staged = node.disk.prepared.take();

@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use super::{objects::Memory, referee::Referee, settings::OffHost};
 
 #[derive(Debug, Default)]
-pub(in crate::simulation) struct Faults {
+pub(crate) struct Faults {
     /// The share of calls that fail. Half of those take effect nevertheless.
-    pub(in crate::simulation) failing_percent: u64,
-    pub(in crate::simulation) is_down: bool,
+    pub(crate) failing_percent: u64,
+    pub(crate) is_down: bool,
     /// What listings show instead of the present objects.
-    pub(in crate::simulation) stale: Option<Memory>,
+    pub(crate) stale: Option<Memory>,
     /// By host.
     is_connected: Vec<bool>,
     /// Counts the steps of the world.
@@ -27,16 +27,16 @@ pub(in crate::simulation) struct Faults {
 }
 
 impl Faults {
-    pub(in crate::simulation) fn step(&mut self, is_connected: Vec<bool>) {
+    pub(crate) fn step(&mut self, is_connected: Vec<bool>) {
         (self.is_connected, self.step) = (is_connected, self.step + 1);
     }
 }
 
 #[derive(Debug)]
-pub(in crate::simulation) struct SimBucket {
-    pub(in crate::simulation) host: usize,
-    pub(in crate::simulation) faults: Arc<Mutex<Faults>>,
-    pub(in crate::simulation) referee: Arc<Referee>,
+pub(crate) struct SimBucket {
+    pub(crate) host: usize,
+    pub(crate) faults: Arc<Mutex<Faults>>,
+    pub(crate) referee: Arc<Referee>,
 }
 
 impl SimBucket {

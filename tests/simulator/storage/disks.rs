@@ -18,20 +18,16 @@ use super::{referee::Referee, settings::DIRECTORY};
 const SMALL_BYTES: u64 = 4 << 20;
 
 #[derive(Debug)]
-pub(in crate::simulation) struct Disks {
+pub(crate) struct Disks {
     host: usize,
     system: Arc<SimDisk>,
-    pub(in crate::simulation) backups: Arc<SimDisk>,
+    pub(crate) backups: Arc<SimDisk>,
     is_mounted: AtomicBool,
     referee: Arc<Referee>,
 }
 
 impl Disks {
-    pub(in crate::simulation) fn new(
-        host: usize,
-        system: Arc<SimDisk>,
-        referee: Arc<Referee>,
-    ) -> Self {
+    pub(crate) fn new(host: usize, system: Arc<SimDisk>, referee: Arc<Referee>) -> Self {
         let disks =
             Self { host, system, backups: Arc::default(), is_mounted: true.into(), referee };
         for disk in [&disks.system, &disks.backups] {
@@ -41,23 +37,23 @@ impl Disks {
         disks
     }
 
-    pub(in crate::simulation) fn mount(&self, is_mounted: bool) {
+    pub(crate) fn mount(&self, is_mounted: bool) {
         self.is_mounted.store(is_mounted, Ordering::Relaxed);
     }
 
     /// Gives the backup disk its usual capacity.
-    pub(in crate::simulation) fn make_room(&self) {
+    pub(crate) fn make_room(&self) {
         self.take_room(0);
     }
 
     /// Lets other files take a part of a small disk.
-    pub(in crate::simulation) fn take_room(&self, bytes: u64) {
+    pub(crate) fn take_room(&self, bytes: u64) {
         let small = base::limits::DISK_RESERVE + rebuild_bytes(0) + SMALL_BYTES;
         self.backups.limit_bytes(self.referee.settings.has_small_disks.then_some(small - bytes));
     }
 
     /// Loses a part of the data that is not synced.
-    pub(in crate::simulation) fn cut_power(&self, seed: u64) {
+    pub(crate) fn cut_power(&self, seed: u64) {
         self.system.crash(seed);
         self.backups.crash(seed);
         self.make_room();

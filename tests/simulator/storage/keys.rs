@@ -20,8 +20,8 @@ use wire::{
 
 /// One version of a key. A deletion has version 0.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::simulation) struct Row {
-    pub(in crate::simulation) pair: KeyValue,
+pub(crate) struct Row {
+    pub(crate) pair: KeyValue,
     /// The position within its revision.
     sub: i64,
 }
@@ -31,23 +31,23 @@ impl Row {
         self.pair.version == 0
     }
 
-    pub(in crate::simulation) fn event(&self) -> Event {
+    pub(crate) fn event(&self) -> Event {
         let kind = if self.is_deletion() { EventType::Delete } else { EventType::Put };
         Event { r#type: kind.into(), kv: Some(self.pair.clone()), prev_kv: None }
     }
 }
 
 #[derive(Debug, Clone)]
-pub(in crate::simulation) struct KeySpace {
+pub(crate) struct KeySpace {
     /// In order. The model keeps the rows that a compaction has removed.
-    pub(in crate::simulation) rows: Vec<Row>,
-    pub(in crate::simulation) revision: i64,
+    pub(crate) rows: Vec<Row>,
+    pub(crate) revision: i64,
     /// -1 before the first compaction.
-    pub(in crate::simulation) compacted: i64,
+    pub(crate) compacted: i64,
     /// The granted TTL of each lease.
-    pub(in crate::simulation) leases: BTreeMap<i64, i64>,
+    pub(crate) leases: BTreeMap<i64, i64>,
     /// When each revision was acknowledged.
-    pub(in crate::simulation) written: BTreeMap<i64, Instant>,
+    pub(crate) written: BTreeMap<i64, Instant>,
 }
 
 impl Default for KeySpace {
@@ -63,13 +63,13 @@ impl Default for KeySpace {
 }
 
 /// Lease IDs are never reused, so an ID determines the TTL.
-pub(in crate::simulation) const fn ttl_of(lease: i64) -> i64 {
+pub(crate) const fn ttl_of(lease: i64) -> i64 {
     60 + lease
 }
 
 impl KeySpace {
     /// Commits one transaction. A key without a value and a lease is deleted.
-    pub(in crate::simulation) fn commit(&mut self, changes: BTreeMap<Bytes, Option<(Bytes, i64)>>) {
+    pub(crate) fn commit(&mut self, changes: BTreeMap<Bytes, Option<(Bytes, i64)>>) {
         let (live, mod_revision) = (self.content_at(self.revision), self.revision + 1);
         let pairs = changes.into_iter().filter_map(|(key, change)| {
             let before = live.get(&key);
@@ -87,13 +87,13 @@ impl KeySpace {
         }
     }
 
-    pub(in crate::simulation) fn content_at(&self, revision: i64) -> BTreeMap<Bytes, KeyValue> {
+    pub(crate) fn content_at(&self, revision: i64) -> BTreeMap<Bytes, KeyValue> {
         let rows = self.stored(revision, revision);
         rows.into_iter().map(|it| (it.pair.key.clone(), it.pair)).collect()
     }
 
     /// The rows up to `revision` that remain after a compaction.
-    pub(in crate::simulation) fn stored(&self, revision: i64, compacted: i64) -> Vec<Row> {
+    pub(crate) fn stored(&self, revision: i64, compacted: i64) -> Vec<Row> {
         let mut superseded = BTreeSet::new();
         let rows = self.rows.iter().rev().filter(|it| it.pair.mod_revision <= revision);
         let kept = rows.filter(|it| {
@@ -104,7 +104,7 @@ impl KeySpace {
         kept
     }
 
-    pub(in crate::simulation) fn hash(&self, revision: i64, compacted: i64) -> KeysHash {
+    pub(crate) fn hash(&self, revision: i64, compacted: i64) -> KeysHash {
         let rows = self.stored(revision, compacted);
         let hash =
             rows.iter().fold(0, |hash, it| crc32c::crc32c_append(hash, &it.pair.encode_to_vec()));
@@ -112,7 +112,7 @@ impl KeySpace {
     }
 
     /// The key space of a member that has stored wrong values since a revision.
-    pub(in crate::simulation) fn corrupted(&self, since: i64) -> Self {
+    pub(crate) fn corrupted(&self, since: i64) -> Self {
         let mut wrong = self.clone();
         for row in
             wrong.rows.iter_mut().filter(|it| it.pair.mod_revision >= since && !it.is_deletion())
@@ -123,7 +123,7 @@ impl KeySpace {
     }
 
     /// The key space of a member that lacks the revisions after this one.
-    pub(in crate::simulation) fn until(&self, revision: i64) -> Self {
+    pub(crate) fn until(&self, revision: i64) -> Self {
         let (mut earlier, revision) = (self.clone(), revision.min(self.revision));
         earlier.rows.retain(|it| it.pair.mod_revision <= revision);
         let leases = self.leases_at(revision);
@@ -138,7 +138,7 @@ impl KeySpace {
     }
 
     /// The start of a new generation, whose revision has been raised by `bump`.
-    pub(in crate::simulation) fn restarted(&self, revision: i64, bump: i64) -> Self {
+    pub(crate) fn restarted(&self, revision: i64, bump: i64) -> Self {
         let leases = self.leases_at(revision);
         let (rows, revision) = (self.stored(revision, revision), revision + bump);
         Self {
@@ -151,7 +151,7 @@ impl KeySpace {
     }
 
     /// The file that a member sends as its snapshot.
-    pub(in crate::simulation) fn snapshot(&self) -> Bytes {
+    pub(crate) fn snapshot(&self) -> Bytes {
         let (disk, path) = (SimDisk::new(), Path::new("/snapshot"));
         let name = |revision: i64, sub: i64| {
             [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
@@ -182,7 +182,7 @@ impl KeySpace {
     }
 
     /// What a member would hold after a restore from a snapshot file.
-    pub(in crate::simulation) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+    pub(crate) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         let number = |bytes: &[u8]| i64::from_be_bytes(bytes[..8].try_into().unwrap());
         let mut found = Self::default();
         let reader = bolt::Reader::open(disk, path).map_err(io::Error::other)?;
@@ -211,11 +211,7 @@ impl KeySpace {
     }
 
     /// How a restored member differs from this history at `revision`.
-    pub(in crate::simulation) fn difference(
-        &self,
-        revision: i64,
-        restored: &Self,
-    ) -> Option<String> {
+    pub(crate) fn difference(&self, revision: i64, restored: &Self) -> Option<String> {
         let (expected, found) = (self.content_at(revision), restored.content_at(restored.revision));
         if (restored.revision, self.revision >= revision) != (revision, true) {
             return Some(format!(

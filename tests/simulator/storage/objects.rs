@@ -17,7 +17,7 @@ use super::settings::{BUCKET, DIRECTORY};
 
 /// No call fails, and none is checked.
 #[derive(Debug, Default)]
-pub(in crate::simulation) struct Memory(pub(in crate::simulation) Mutex<BTreeMap<String, Bytes>>);
+pub(crate) struct Memory(pub(crate) Mutex<BTreeMap<String, Bytes>>);
 
 impl Clone for Memory {
     fn clone(&self) -> Self {
@@ -30,11 +30,11 @@ fn digits(name: &str) -> &str {
     name.trim_end_matches('/').rsplit('-').next().unwrap_or_default()
 }
 
-pub(in crate::simulation) fn in_directory(disk: Arc<dyn Disk>, name: &str) -> Store {
+pub(crate) fn in_directory(disk: Arc<dyn Disk>, name: &str) -> Store {
     Store::new(disk, DIRECTORY.as_ref(), "c", digits(name))
 }
 
-pub(in crate::simulation) fn in_bucket(objects: Arc<dyn Objects>, name: &str) -> Store {
+pub(crate) fn in_bucket(objects: Arc<dyn Objects>, name: &str) -> Store {
     let bucket = Bucket::new(BUCKET.parse().unwrap(), objects);
     Store::remote(Arc::new(SimDisk::new()), &bucket, "c", digits(name))
 }

@@ -24,9 +24,9 @@ const TRIMMED: &str = "delta deleted for space";
 
 /// It is called from within disk operations, so it has no access to the world.
 #[derive(Debug)]
-pub(in crate::simulation) struct Referee {
-    pub(in crate::simulation) settings: Settings,
-    pub(in crate::simulation) bucket: Arc<Memory>,
+pub(crate) struct Referee {
+    pub(crate) settings: Settings,
+    pub(crate) bucket: Arc<Memory>,
     findings: Mutex<Findings>,
     /// The hosts that have deleted files for space since their last event about that.
     unannounced: Mutex<BTreeSet<usize>>,
@@ -35,14 +35,14 @@ pub(in crate::simulation) struct Referee {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::simulation) struct Findings {
-    pub(in crate::simulation) violations: Vec<String>,
-    pub(in crate::simulation) notes: Vec<String>,
-    pub(in crate::simulation) coverage: BTreeSet<&'static str>,
+pub(crate) struct Findings {
+    pub(crate) violations: Vec<String>,
+    pub(crate) notes: Vec<String>,
+    pub(crate) coverage: BTreeSet<&'static str>,
 }
 
 impl Referee {
-    pub(in crate::simulation) fn new(settings: Settings, bucket: Arc<Memory>) -> Self {
+    pub(crate) fn new(settings: Settings, bucket: Arc<Memory>) -> Self {
         Self {
             settings,
             bucket,
@@ -52,38 +52,33 @@ impl Referee {
         }
     }
 
-    pub(in crate::simulation) fn object(&self, violation: String) {
+    pub(crate) fn object(&self, violation: String) {
         self.findings.lock().violations.push(violation);
     }
 
     /// Called when files are damaged from outside, or a member becomes corrupt.
-    pub(in crate::simulation) fn note_disturbance(&self) {
+    pub(crate) fn note_disturbance(&self) {
         self.is_disturbed.store(true, Ordering::Relaxed);
     }
 
-    pub(in crate::simulation) fn is_disturbed(&self) -> bool {
+    pub(crate) fn is_disturbed(&self) -> bool {
         self.is_disturbed.load(Ordering::Relaxed)
     }
 
     /// Called when a host has committed the event, or has crashed before it could.
-    pub(in crate::simulation) fn excuse_event(&self, host: usize) {
+    pub(crate) fn excuse_event(&self, host: usize) {
         self.unannounced.lock().remove(&host);
     }
 
-    pub(in crate::simulation) fn owes_event(&self) -> bool {
+    pub(crate) fn owes_event(&self) -> bool {
         !self.unannounced.lock().is_empty()
     }
 
-    pub(in crate::simulation) fn take_findings(&self) -> Findings {
+    pub(crate) fn take_findings(&self) -> Findings {
         std::mem::take(&mut self.findings.lock())
     }
 
-    pub(in crate::simulation) fn check_local_deletion(
-        &self,
-        host: usize,
-        disk: &Arc<SimDisk>,
-        path: &Path,
-    ) {
+    pub(crate) fn check_local_deletion(&self, host: usize, disk: &Arc<SimDisk>, path: &Path) {
         let (dir, name) = path.to_str().unwrap().rsplit_once('/').unwrap();
         let store = in_directory(disk.clone(), dir);
         let situation = self.check(&format!("host {}", host + 1), &store, name, None);
@@ -93,7 +88,7 @@ impl Referee {
     }
 
     /// `stale` is what the bucket's listings show, if that is not its content.
-    pub(in crate::simulation) fn check_bucket_deletion(&self, key: &str, stale: Option<Memory>) {
+    pub(crate) fn check_bucket_deletion(&self, key: &str, stale: Option<Memory>) {
         let (dir, name) = key.rsplit_once('/').unwrap();
         let stale = stale.map(|it| in_bucket(Arc::new(it), dir));
         self.check("the bucket", &in_bucket(self.bucket.clone(), dir), name, stale.as_ref());

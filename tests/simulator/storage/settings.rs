@@ -4,12 +4,12 @@ use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::Duration;
 
 /// The backup directory, which is a mount point.
-pub(in crate::simulation) const DIRECTORY: &str = "/simulated/backups";
-pub(in crate::simulation) const BUCKET: &str = "s3://bucket/etcd";
-pub(in crate::simulation) const KEY_FILE: &str = "/simulated/backup.key";
+pub(crate) const DIRECTORY: &str = "/simulated/backups";
+pub(crate) const BUCKET: &str = "s3://bucket/etcd";
+pub(crate) const KEY_FILE: &str = "/simulated/backup.key";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::simulation) enum OffHost {
+pub(crate) enum OffHost {
     None,
     Bucket,
     /// A bucket that denies deletions.
@@ -17,19 +17,19 @@ pub(in crate::simulation) enum OffHost {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::simulation) struct Settings {
-    pub(in crate::simulation) off_host: OffHost,
+pub(crate) struct Settings {
+    pub(crate) off_host: OffHost,
     /// The disks cannot hold the retention, and `fit-disk` is set.
-    pub(in crate::simulation) has_small_disks: bool,
-    pub(in crate::simulation) encrypts: bool,
-    pub(in crate::simulation) every: Duration,
+    pub(crate) has_small_disks: bool,
+    pub(crate) encrypts: bool,
+    pub(crate) every: Duration,
     delta_every: Duration,
-    pub(in crate::simulation) keep_last: usize,
-    pub(in crate::simulation) keep_deltas: Duration,
+    pub(crate) keep_last: usize,
+    pub(crate) keep_deltas: Duration,
 }
 
 impl Settings {
-    pub(in crate::simulation) fn choose(rng: &mut StdRng) -> Self {
+    pub(crate) fn choose(rng: &mut StdRng) -> Self {
         let has_small_disks = rng.random_ratio(1, 6);
         let off_host = match rng.random_range(0..8) {
             0..3 => OffHost::None,
@@ -52,16 +52,16 @@ impl Settings {
         }
     }
 
-    pub(in crate::simulation) const fn keeping_nothing(self) -> Self {
+    pub(crate) const fn keeping_nothing(self) -> Self {
         Self { keep_last: 1, keep_deltas: self.delta_every, ..self }
     }
 
-    pub(in crate::simulation) fn has_bucket(self) -> bool {
+    pub(crate) fn has_bucket(self) -> bool {
         self.off_host != OffHost::None
     }
 
     /// One line of the spec.
-    pub(in crate::simulation) fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         let Self { every, delta_every, keep_last, keep_deltas, has_small_disks, .. } = self;
         let bucket = if self.has_bucket() { format!(", '{BUCKET}'") } else { String::new() };
         let key = if self.encrypts {

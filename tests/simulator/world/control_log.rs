@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use control::{AgentRecord, ControlState, ENTRY_VERSION, Entry, simulation::Committed};
+use control::{AgentRecord, ControlState, ENTRY_VERSION, Entry, external::Committed};
 use rand::RngExt as _;
 use tokio::{sync::watch, time::Instant};
 
 use super::World;
-use crate::simulation::node::{Link, Node};
+use crate::node::{Link, Node};
 
 /// Several times the length of the longest ordinary run.
 const ENTRIES_MAX: usize = 2000;

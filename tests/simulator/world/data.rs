@@ -10,13 +10,13 @@ use host::ImageFacts;
 use lineage::{Choice, Loss};
 
 use super::World;
-use crate::simulation::{
+use crate::{
     node::Link,
     storage::{Storage, keys::KeySpace},
 };
 
 impl World {
-    pub(in crate::simulation) fn storage(&mut self) -> &mut Storage {
+    pub(crate) fn storage(&mut self) -> &mut Storage {
         self.storage.as_mut().expect("the cluster has backups")
     }
 
@@ -39,7 +39,7 @@ impl World {
     }
 
     /// A run without backups has no files, and its images have revision 1.
-    pub(in crate::simulation) fn image_facts(&self, index: usize, file: &Path) -> ImageFacts {
+    pub(crate) fn image_facts(&self, index: usize, file: &Path) -> ImageFacts {
         let keys =
             self.storage.as_ref().and_then(|it| KeySpace::read(&*it.disks[index], file).ok());
         let revision = keys.map_or(1, |it| it.revision);
@@ -47,11 +47,7 @@ impl World {
     }
 
     /// Keeps the keys of a restore's image.
-    pub(in crate::simulation) fn take_image(
-        &mut self,
-        index: usize,
-        choice: &Choice,
-    ) -> io::Result<()> {
+    pub(crate) fn take_image(&mut self, index: usize, choice: &Choice) -> io::Result<()> {
         let file = self.log.state().recovery.as_ref().and_then(|it| it.request.snapshot.as_ref());
         if let Some((storage, file)) =
             self.storage.as_mut().zip(file).filter(|_| choice.is_of_snapshot())
@@ -89,7 +85,7 @@ impl World {
     }
 
     /// The keys with which a recovered cluster starts.
-    pub(in crate::simulation) fn keys_of_image(&self, epoch: Epoch) -> Option<KeySpace> {
+    pub(crate) fn keys_of_image(&self, epoch: Epoch) -> Option<KeySpace> {
         let image = self.storage.as_ref()?.images.get(&epoch)?;
         let mut staged = self.nodes.iter().filter_map(|it| it.disk.staged.as_ref());
         let bump = staged.find(|it| it.lineage.epoch == epoch)?.revision_bump;

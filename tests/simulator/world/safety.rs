@@ -11,7 +11,7 @@ use spec::{Launch, Lineage};
 use tokio::time::{Duration, Instant};
 
 use super::{REPAIRS_PER_DAY, World};
-use crate::simulation::{
+use crate::{
     etcd::Generation,
     node::{BAD_SETTING, setting},
 };
@@ -231,7 +231,7 @@ impl World {
     fn is_needed(&self, index: usize) -> bool {
         let node = &self.nodes[index];
         self.serving(index).is_some_and(|etcd| etcd.voters().any(|it| node.holds(it.id)))
-            && node.last_unhealthy.map(|at| at + crate::group::peers::OBSERVATION_MAX)
+            && node.last_unhealthy.map(|at| at + agent::assembly::OBSERVATION_MAX)
                 < self.history.step_started
             && !self.known_down().is_empty()
     }

@@ -7,7 +7,7 @@ use spec::{Launch, Lineage};
 use tokio::time::Instant;
 
 use super::World;
-use crate::simulation::{
+use crate::{
     etcd::FIRST_ENTRY,
     node::{BAD_SETTING, Link, MemberData, MemberRecord, ProcessState, setting},
 };
@@ -108,7 +108,7 @@ impl World {
             return;
         };
         if let Some(next) =
-            host::simulation::next_fence(fence, self.log.state_at(node.applied), &node.name)
+            host::machine::next_fence(fence, self.log.state_at(node.applied), &node.name)
         {
             if next.lineage != fence.lineage {
                 node.process = ProcessState::Stopped;

@@ -35,8 +35,7 @@ pub(super) async fn open(
     url: &StoreUrl,
 ) -> Result<(Bucket, Credentials), BackupError> {
     let (credentials, url) = (credentials(cluster, desired, url).await?, url.clone());
-    #[cfg(test)]
-    if let Some(network) = cluster.simulated_network() {
+    if let Some(network) = cluster.network() {
         return Ok((Bucket::new(url, network.objects()), credentials));
     }
     blocking(move || Ok((Bucket::open(&url, &credentials)?, credentials))).await

@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Shorter than a command's wait for a piece, so that the operator learns the cause.
 const WORK_MAX: Duration = Duration::from_secs(80);
 /// Ends the name of a snapshot that this agent has built.
-pub(crate) const BUILT: &str = ".built";
+pub const BUILT: &str = ".built";
 
 /// Answers `StageSnapshot`. The first piece removes the sender's earlier file, and abandoned ones.
 pub(crate) async fn stage(

@@ -1,7 +1,7 @@
 //! The client for calls to other agents. Every call has a timeout. A failed call implies nothing
 //! about that host's nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{Contact, GroupProposal};
 use host::{HostFacts, PreparationReport, VoterPreview};
@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tls::TlsError;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
-    BackupChunk, BackupRequest, BeginRequest, EnlistRequest, GiveUpRequest, GreetRequest,
-    GreetResponse, ImageChunk, ImageRequest, InterruptRequest, LookRequest, PostRequest,
-    PrepareDataRequest, PrepareRequest, WitnessRequest, agent_client::AgentClient,
+    BackupChunk, BackupLocation, BackupRequest, BeginRequest, EnlistRequest, GiveUpRequest,
+    GreetRequest, GreetResponse, ImageChunk, ImageRequest, InterruptRequest, LookRequest,
+    PostRequest, PrepareDataRequest, PrepareRequest, WitnessRequest, agent_client::AgentClient,
     peers_client::PeersClient,
 };
 
@@ -26,7 +26,7 @@ pub(crate) const INVITING_CLUSTER: &str = "em-cluster-bin";
 /// Timeout for calls that do little work.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Timeout for a host's facts, which may include etcd's member list.
-pub(crate) const OBSERVATION_MAX: Duration = Duration::from_secs(6);
+pub const OBSERVATION_MAX: Duration = Duration::from_secs(6);
 /// Timeout for a call that inspects data directories.
 const WITNESS_MAX: Duration = Duration::from_secs(60);
 /// Timeout for opening an image or backup stream. The other agent may have to catch up first.
@@ -93,30 +93,26 @@ impl From<Status> for PeerError {
     }
 }
 
-/// The simulator's replacement for the connections.
-#[cfg(test)]
+/// A replacement for the connections to other agents and to object stores.
 #[tonic::async_trait]
-pub(crate) trait Network: std::fmt::Debug + Send + Sync {
+pub trait Network: std::fmt::Debug + Send + Sync {
     /// A connection to an agent. The most frequent calls have their own methods, which are faster.
     fn channel(&self, host: &str, is_patient: bool) -> Channel;
-    fn objects(&self) -> std::sync::Arc<dyn bucket::Objects>;
+    fn objects(&self) -> Arc<dyn bucket::Objects>;
     /// Replaces `AgentFiles`, whose calls block.
-    fn files(
-        &self,
-        location: &wire::agentpb::BackupLocation,
-    ) -> std::sync::Arc<dyn backup::RemoteFiles>;
-    async fn handshake(&self, host: &str) -> Result<GreetResponse, PeerError>;
+    fn files(&self, location: &BackupLocation) -> Arc<dyn backup::RemoteFiles>;
+    async fn handshake(&self, host: &str) -> Result<GreetResponse, Status>;
     async fn observe(
         &self,
         host: &str,
         request: LookRequest,
-    ) -> Result<(HostFacts, (u64, u64)), PeerError>;
-    async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, PeerError>;
+    ) -> Result<(HostFacts, (u64, u64)), Status>;
+    async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, Status>;
     async fn prepare_data(
         &self,
         host: &str,
         request: PrepareDataRequest,
-    ) -> Result<PreparationReport, PeerError>;
+    ) -> Result<PreparationReport, Status>;
 }
 
 /// Connections by host and address.
@@ -127,7 +123,6 @@ pub(crate) struct Peers {
     channels: Mutex<BTreeMap<(String, String), Channel>>,
     /// The number of consecutive failed `Look` calls, by address.
     unreachable: Mutex<BTreeMap<String, u32>>,
-    #[cfg(test)]
     pub(crate) network: Option<Box<dyn Network>>,
 }
 
@@ -136,8 +131,7 @@ impl Peers {
         Self { dialer, ..Self::default() }
     }
 
-    #[cfg(test)]
-    pub(crate) fn simulated(network: Box<dyn Network>) -> Self {
+    pub(crate) fn on_network(network: Box<dyn Network>) -> Self {
         Self { network: Some(network), ..Self::default() }
     }
 
@@ -160,7 +154,6 @@ impl Peers {
     }
 
     fn channel(&self, target: Target<'_>) -> Result<Channel, PeerError> {
-        #[cfg(test)]
         if let Some(network) = &self.network {
             return Ok(network.channel(target.host, false));
         }
@@ -175,7 +168,6 @@ impl Peers {
     }
 
     fn patient_channel(&self, target: Target<'_>) -> Result<Channel, PeerError> {
-        #[cfg(test)]
         if let Some(network) = &self.network {
             return Ok(network.channel(target.host, true));
         }
@@ -225,9 +217,8 @@ impl Peers {
         target: Target<'_>,
         request: Request<GreetRequest>,
     ) -> Result<GreetResponse, PeerError> {
-        #[cfg(test)]
         if let Some(network) = &self.network {
-            return network.handshake(target.host).await;
+            return Ok(network.handshake(target.host).await?);
         }
         bounded(ANSWER_MAX, self.client(target)?.greet(request)).await
     }
@@ -313,9 +304,8 @@ impl Peers {
         target: Target<'_>,
         group: u64,
     ) -> Result<Vec<VoterPreview>, PeerError> {
-        #[cfg(test)]
         if let Some(network) = &self.network {
-            return network.witness(target.host).await;
+            return Ok(network.witness(target.host).await?);
         }
         let request = WitnessRequest { group };
         let answer = bounded(WITNESS_MAX, self.client(target)?.witness(request)).await?;
@@ -327,9 +317,8 @@ impl Peers {
         target: Target<'_>,
         request: PrepareDataRequest,
     ) -> Result<PreparationReport, PeerError> {
-        #[cfg(test)]
         if let Some(network) = &self.network {
-            return network.prepare_data(target.host, request).await;
+            return Ok(network.prepare_data(target.host, request).await?);
         }
         let answer = bounded(OBSERVATION_MAX, self.client(target)?.prepare_data(request)).await?;
         serde_json::from_str(&answer.report).map_err(PeerError::Decode)
@@ -363,9 +352,8 @@ impl Peers {
         target: Target<'_>,
         request: LookRequest,
     ) -> Result<(HostFacts, (u64, u64)), PeerError> {
-        #[cfg(test)]
         if let Some(network) = &self.network {
-            return network.observe(target.host, request).await;
+            return Ok(network.observe(target.host, request).await?);
         }
         let failed = self.unreachable.lock().get(target.address).copied().unwrap_or(0);
         // The short timeout is not enough if DNS is slow or the host's first address is dead.

@@ -12,7 +12,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
 /// A request that changes the cluster.
 #[derive(Debug, Clone)]
-pub(crate) enum Call {
+pub enum Call {
     Apply(ApplyRequest),
     PrepareRestore(ApplyRequest),
     Adopt(AdoptRequest),

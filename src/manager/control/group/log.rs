@@ -1,4 +1,4 @@
-//! The replicated log behind a control group: Raft, or the simulator's replacement for it.
+//! The replicated log behind a control group: Raft, or a log that the caller keeps.
 
 use bytes::Bytes;
 use consensus::{Busy, Raft, Status};
@@ -7,35 +7,28 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub(super) enum Log {
     Raft(Raft),
-    #[cfg(feature = "simulation")]
-    Simulated {
-        proposals: tokio::sync::mpsc::Sender<Bytes>,
-        status: watch::Receiver<Status>,
-    },
+    External { proposals: tokio::sync::mpsc::Sender<Bytes>, status: watch::Receiver<Status> },
 }
 
 impl Log {
     pub(super) fn propose(&self, payload: Bytes) -> Result<(), Busy> {
         match self {
             Self::Raft(raft) => raft.propose(payload),
-            #[cfg(feature = "simulation")]
-            Self::Simulated { proposals, .. } => proposals.try_send(payload).or(Err(Busy::Full)),
+            Self::External { proposals, .. } => proposals.try_send(payload).or(Err(Busy::Full)),
         }
     }
 
     pub(super) fn status(&self) -> watch::Receiver<Status> {
         match self {
             Self::Raft(raft) => raft.status(),
-            #[cfg(feature = "simulation")]
-            Self::Simulated { status, .. } => status.clone(),
+            Self::External { status, .. } => status.clone(),
         }
     }
 
     pub(super) const fn raft(&self) -> Option<&Raft> {
         match self {
             Self::Raft(raft) => Some(raft),
-            #[cfg(feature = "simulation")]
-            Self::Simulated { .. } => None,
+            Self::External { .. } => None,
         }
     }
 }

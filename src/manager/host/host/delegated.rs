@@ -1,4 +1,4 @@
-//! The methods of [`Host`] that a simulated machine answers instead, if one is attached.
+//! The methods of [`Host`] that a `Machine` answers instead, if one is attached.
 
 use std::sync::OnceLock;
 
@@ -12,7 +12,6 @@ use crate::storage::data_dir;
 impl Host {
     /// The names of the supervised nodes.
     pub fn node_names(&self) -> Vec<String> {
-        #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return machine.node_names();
         }
@@ -21,7 +20,6 @@ impl Host {
 
     /// The cluster and member ID in a running node's WAL.
     pub fn running_member(&self, name: &str) -> Option<(ClusterId, MemberId)> {
-        #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return machine.running_member(name);
         }
@@ -31,7 +29,6 @@ impl Host {
 
     /// Ends the restart back-off of every node whose data is not known to be unusable.
     pub async fn reset_backoff(&self) {
-        #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return machine.reset_backoff();
         }
@@ -54,7 +51,6 @@ impl Host {
     pub fn boot_id(&self) -> Option<String> {
         // No process outlives its init.
         static KNOWN: OnceLock<String> = OnceLock::new();
-        #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return Some(machine.boot_id());
         }
@@ -75,7 +71,6 @@ impl Host {
 
     /// A random UUID for a new cluster.
     pub fn new_uuid(&self) -> Uuid {
-        #[cfg(feature = "simulation")]
         if let Some(machine) = self.machine.get() {
             return machine.new_uuid();
         }

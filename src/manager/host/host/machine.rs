@@ -1,8 +1,8 @@
-//! The interface through which the simulator replaces a host's processes, data directories and etcd clients.
+//! The interface that replaces a host's processes, data directories and etcd clients.
 
 use std::{io, path::Path};
 
-use base::{ClusterId, Epoch, MemberId};
+use base::{ClusterId, Epoch, MemberId, versions::Release};
 use client::{Client, ClientOptions};
 use control::Task;
 use lineage::{Attestation, Blueprint, FenceRequest};
@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::{Restored, error::BoxError, membership::MembershipClient, observe::report::HostFacts};
 
-/// A simulated machine. Each method replaces the function of this crate that has the same name.
+/// A replacement for the local machine. Each method replaces the function of this crate that has the same name.
 #[tonic::async_trait]
 pub trait Machine: std::fmt::Debug + Send + Sync {
     async fn observe(&self) -> HostFacts;
@@ -33,6 +33,7 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
     fn transfer_leadership(&self, leader: &Launch, target: MemberId) -> Result<(), BoxError>;
     /// Replaces the prepared data directory, or removes it.
     async fn build_prepared(&self, blueprint: Option<&Blueprint>);
+    fn cluster_release(&self) -> Option<Release>;
     fn node_names(&self) -> Vec<String>;
     fn running_member(&self, node: &str) -> Option<(ClusterId, MemberId)>;
     fn reset_backoff(&self);

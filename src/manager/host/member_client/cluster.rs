@@ -22,7 +22,6 @@ pub fn client_of(
     members: &[Launch],
     options: ClientOptions,
 ) -> Result<Client, ConnectError> {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine.client_of(members, options).ok_or(ConnectError::NoTcpUrl);
     }
@@ -43,7 +42,6 @@ pub fn membership_client(
     members: &[Launch],
     options: ClientOptions,
 ) -> Result<Box<dyn MembershipClient>, ConnectError> {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return Ok(machine.membership_client(members));
     }

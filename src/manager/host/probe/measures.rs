@@ -200,9 +200,8 @@ pub async fn auth_revision_metric(host: &Host, launch: &Launch) -> io::Result<u6
 
 /// Reads the cluster version from a node on any host.
 pub async fn cluster_release(host: &Host, launch: &Launch) -> Option<Release> {
-    #[cfg(feature = "simulation")]
-    if host.machine.get().is_some() {
-        return Some(Release::V3_6);
+    if let Some(machine) = host.machine.get() {
+        return machine.cluster_release();
     }
     let tls = page_tls_of(host, launch).ok()?;
     client::cluster_release(&member_client::advertised_url(launch)?, tls.as_ref()).await

@@ -99,7 +99,6 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
     let own = host.name().unwrap_or_default();
     let mut voters = Vec::new();
     for (member, location) in request.voters.iter().filter(|(_, location)| location.host == own) {
-        #[cfg(feature = "simulation")]
         if let Some(machine) = host.machine.get() {
             let (report, epoch) = machine.preview(*member, &fence_request);
             let runs = machine.running_member(&location.node).is_some();

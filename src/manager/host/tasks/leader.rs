@@ -49,7 +49,6 @@ pub async fn transfer_leadership(
     leader: &Launch,
     target: MemberId,
 ) -> Result<(), BoxError> {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine.transfer_leadership(leader, target);
     }

@@ -59,8 +59,7 @@ pub(super) async fn search(
     agent_options: &AgentOptions,
     prefer: Prefer,
 ) -> Result<AgentClient<Channel>, Missed> {
-    #[cfg(feature = "simulation")]
-    if let Some(agent) = crate::simulation::ask(|it| it.agent()) {
+    if let Some(agent) = crate::workstation::ask(|it| it.agent()) {
         return Ok(agent.ok_or_else(|| Failure::new(NO_AGENT, "no agent answers"))?);
     }
     Ok(old_agent::supported(Box::pin(select(spec, agent_options, prefer)).await?).await?)

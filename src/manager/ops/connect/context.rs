@@ -197,8 +197,7 @@ fn path_from(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
 }
 
 pub fn path() -> Option<PathBuf> {
-    #[cfg(feature = "simulation")]
-    if crate::simulation::is_simulated() {
+    if crate::workstation::is_replaced() {
         return None;
     }
     std::path::absolute(path_from(|name| std::env::var_os(name))?).ok()

@@ -36,8 +36,7 @@ pub async fn current_spec(
     file: &Path,
     agent_options: &AgentOptions,
 ) -> Result<CurrentSpec, Failure> {
-    #[cfg(feature = "simulation")]
-    if let Some(loaded) = crate::simulation::ask(|it| it.spec()) {
+    if let Some(loaded) = crate::workstation::ask(|it| it.spec()) {
         return Ok(CurrentSpec { loaded, revision: None, agent: None, is_from_context: false });
     }
     if is_missing(file) {

@@ -45,9 +45,8 @@ impl PendingRebuild {
 
     /// Looks in the PKI directory that would enrol the spec's hosts.
     pub(crate) fn find(spec: &ClusterSpec, disk: &dyn Disk) -> Result<Option<Self>, Failure> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::is_simulated() {
-            return Self::read(&spec.source.with_file_name("pki"), disk);
+        if let Some(pki) = crate::workstation::ask(|it| it.pki_dir()) {
+            return Self::read(&pki, disk);
         }
         // A host's PKI directory may be unreadable for this user.
         let ledger = Ledger::find(spec)?.filter(|ledger| ledger.pki.join(FILE).exists());
@@ -82,9 +81,8 @@ impl PendingRebuild {
 
     /// The serial number and host of each issuer that this rebuild has signed.
     pub(crate) fn new_issuers(&self, disk: &dyn Disk) -> Result<Vec<(String, String)>, Failure> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::is_simulated() {
-            return Ok(vec![Default::default()]);
+        if let Some(issuers) = crate::workstation::ask(|it| it.new_issuers()) {
+            return Ok(issuers);
         }
         let ledger = pki::ledger::Ledger::read(disk, &self.pki)?;
         let new = ledger.of_hosts().filter(|it| !self.revoked.contains(&it.serial));

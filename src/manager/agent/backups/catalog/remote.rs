@@ -79,8 +79,7 @@ impl AgentFiles {
         rate: Option<u64>,
     ) -> Result<ListedLocation, serde_json::Error> {
         let disk = cluster.host.settings.disk.clone();
-        #[cfg(test)]
-        if let Some(network) = cluster.simulated_network() {
+        if let Some(network) = cluster.network() {
             let store = Store::through_agent(disk, &listed.location, network.files(listed));
             return Ok(ListedLocation {
                 store,

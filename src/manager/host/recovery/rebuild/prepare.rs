@@ -126,7 +126,6 @@ fn is_needed(host: &Host, job: &Preparation) -> bool {
 }
 
 async fn discard(host: &Arc<Host>) {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine.build_prepared(None).await;
     }
@@ -170,7 +169,6 @@ async fn work(
     if job.report.lock().image.as_ref().is_some_and(|tested| tested != image) {
         return Err(RecoveryError::ImageMissing);
     }
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         machine.build_prepared(Some(blueprint)).await;
         job.members.lock().entry(first.to_owned()).or_default();
@@ -206,7 +204,6 @@ fn cache_flag(host: &Host, home: &RebuildPaths, bytes: u64) -> Option<String> {
 
 /// Serves the snapshot from a temporary member, and makes it the image.
 async fn test(host: &Host, job: &Preparation, node: &str) -> Result<ImageFacts, RecoveryError> {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         machine.build_prepared(None).await;
         return Ok(machine.image_facts(job.request.file.path.as_ref()));

@@ -53,7 +53,6 @@ pub async fn try_backup(
     revision: Revision,
     compacted: i64,
 ) -> io::Result<Restored> {
-    #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine.try_backup(&snapshot, revision.get(), compacted).await;
     }
@@ -109,7 +108,6 @@ pub async fn try_own_server(
     dir: PathBuf,
     expected: ExpectedState,
 ) -> Result<(), OwnServerError> {
-    #[cfg(feature = "simulation")]
     if host.machine.get().is_some() {
         return Ok(());
     }

@@ -34,8 +34,7 @@ pub(super) async fn connect(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    #[cfg(feature = "simulation")]
-    if crate::simulation::is_simulated() {
+    if crate::workstation::is_replaced() {
         return connect::require_agent(spec, agent_options).await;
     }
     let (spec, agent_options) = (spec.clone(), agent_options.clone());
@@ -56,8 +55,7 @@ pub(crate) fn read_through(
     let invalid = |error| {
         Failure::failed(format!("cannot parse the listing of {location} on {host}: {error}"))
     };
-    #[cfg(feature = "simulation")]
-    if let Some(files) = crate::simulation::ask(|it| it.files(listed)) {
+    if let Some(files) = crate::workstation::ask(|it| it.files(listed)) {
         let store = backup::Store::through_agent(disk.clone(), location, files);
         return Ok(ListedLocation {
             store,

@@ -31,8 +31,7 @@ const HOLDER: &str = "the-lost-cluster";
 impl Rebuild<'_> {
     /// Fails if a server of the lost cluster answers.
     pub(super) async fn check_lost(&self) -> Result<(), Failure> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::is_simulated() {
+        if crate::workstation::is_replaced() {
             return Ok(());
         }
         let (disk, kit) = (&*self.environment.disk, &self.kit);
@@ -55,8 +54,7 @@ impl Rebuild<'_> {
         &self,
         agent: AgentClient<Channel>,
     ) -> Result<(), Failure> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::is_simulated() {
+        if crate::workstation::is_replaced() {
             return Ok(());
         }
         let (pki, Environment { disk, clock, .. }) = (&self.pending.pki, self.environment);

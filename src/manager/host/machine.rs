@@ -1,4 +1,5 @@
-//! Attaches a simulated [`Machine`] to a host, and gives it this crate's decisions so that it need not copy them.
+//! Runs a host on a [`Machine`] other than the local one, as `tests/simulator` does. The functions
+//! give that machine this crate's decisions, so that it need not copy them.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::{
 };
 pub use crate::{
     host::machine::Machine,
-    spawn::{Captured, capture_spawns},
+    spawn::{Executor, with_executor},
 };
 
 /// Must be called once, before the host is used.
