@@ -2,11 +2,13 @@
 //! metrics endpoint.
 
 pub(crate) mod audit;
+mod guard;
 mod keys;
 pub(crate) mod listen;
 mod logs;
 pub(crate) mod metrics;
 pub(crate) mod peer_service;
+mod policy;
 mod readers;
 pub(crate) mod service;
 mod specs;

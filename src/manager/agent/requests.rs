@@ -42,10 +42,7 @@ use crate::{
     progress::{
         NO_SPEC, Origin, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, precondition,
     },
-    requests::{
-        error::SpecRefusal, follow::Relayed, prepare::Prepared, requester::forwarded_for,
-        time_limit::TimeLimit,
-    },
+    requests::{error::SpecRefusal, follow::Relayed, prepare::Prepared, time_limit::TimeLimit},
 };
 
 /// How long to wait for a leader: somewhat more than one election.
@@ -307,28 +304,8 @@ impl RequestRouter {
             Call::Recover(request) if request.restores => group.peers.patient_agent(target),
             _ => group.peers.agent(target),
         };
-        let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
-        let lines = match call {
-            Call::Apply(request) => agent.apply(forwarded_for(requester, request)).await?,
-            Call::PrepareRestore(request) => {
-                agent.prepare_restore(forwarded_for(requester, request)).await?
-            }
-            Call::Adopt(request) => agent.adopt(forwarded_for(requester, request)).await?,
-            Call::Stop(request) => agent.stop(forwarded_for(requester, request)).await?,
-            Call::Destroy(request) => agent.destroy(forwarded_for(requester, request)).await?,
-            Call::Start(request) => agent.start(forwarded_for(requester, request)).await?,
-            Call::Restart(request) => agent.restart(forwarded_for(requester, request)).await?,
-            Call::MoveLeader(request) => {
-                agent.move_leader(forwarded_for(requester, request)).await?
-            }
-            Call::Drain(request) => agent.drain(forwarded_for(requester, request)).await?,
-            Call::Pause(request) => agent.pause(forwarded_for(requester, request)).await?,
-            Call::Recover(request) => agent.recover(forwarded_for(requester, request)).await?,
-            Call::Defragment(request) => {
-                agent.defragment(forwarded_for(requester, request)).await?
-            }
-        };
-        Ok(Box::pin(lines.into_inner()))
+        let agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Box::pin(call.forward(agent, requester).await?))
     }
 
     /// Handles a request on the leader agent. Goals go to the reconcile loop.

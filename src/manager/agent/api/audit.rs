@@ -1,7 +1,6 @@
-//! Middleware that records the calls of the operator API in the audit log. `calls` has the rule for
+//! Middleware that records the calls of the operator API in the audit log. `policy` has the rule for
 //! each call. The agent that receives a request records it, so no quorum is needed.
 
-mod calls;
 mod follow;
 pub(crate) mod serve;
 pub(crate) mod writer;
@@ -12,7 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures::future::{BoxFuture, Either};
+use futures::future::{BoxFuture, Either, ready};
 use http_body_util::{BodyExt as _, Full, Limited};
 use tonic::{
     Code, Status,
@@ -24,7 +23,7 @@ use tonic::{
     metadata::MetadataMap,
 };
 
-use self::calls::{Ending, Rule};
+use super::policy::{Ending, Rpc, Rule};
 use crate::{
     audit::{Record, files::Log},
     cluster::AgentContext,
@@ -62,22 +61,27 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let call = request.uri().path().strip_prefix("/agentpb.Agent/");
-        let Some(row) = call.and_then(calls::find).filter(|_| !is_from_agent(&request)) else {
-            return Either::Left(self.inner.call(request));
+        let rule = match Rpc::of(request.uri().path()) {
+            Ok(rpc) if is_from_agent(rpc, &request) => Rule::Internal,
+            Ok(rpc) => rpc.rule(),
+            // The unix socket has no other check.
+            Err(status) => return Either::Right(Box::pin(ready(Ok(status.into_http())))),
         };
+        if matches!(rule, Rule::Internal) {
+            return Either::Left(self.inner.call(request));
+        }
         // Only the service that `poll_ready` was called on may take the call, not its clone.
         let clone = self.inner.clone();
-        let ready = std::mem::replace(&mut self.inner, clone);
-        Either::Right(Box::pin(record(ready, self.cluster.clone(), row, request)))
+        let inner = std::mem::replace(&mut self.inner, clone);
+        Either::Right(Box::pin(record(inner, self.cluster.clone(), rule, request)))
     }
 }
 
 /// Whether another agent makes the call, for its own work or for a request that it has recorded.
-fn is_from_agent(request: &Request<Body>) -> bool {
+fn is_from_agent(rpc: Rpc, request: &Request<Body>) -> bool {
     let is_forwarded = request.headers().contains_key(FORWARDED);
     // Agents read each other's backups all the time, and do not mark those calls.
-    let is_copy = request.uri().path().ends_with("/ReadBackupFile");
+    let is_copy = rpc == Rpc::ReadBackupFile;
     match request.extensions().get::<Option<Caller>>() {
         Some(Some(caller)) => caller.host().is_ok() && (is_forwarded || is_copy),
         Some(None) => is_forwarded,
@@ -88,23 +92,24 @@ fn is_from_agent(request: &Request<Body>) -> bool {
 async fn record<S>(
     mut inner: S,
     cluster: Arc<AgentContext>,
-    (name, rule): (&'static str, Rule),
+    rule: Rule,
     request: Request<Body>,
 ) -> Result<Response<Body>, Infallible>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
+    let (name, log, ending, describe) = match rule {
+        Rule::Operation(name, ending, describe) => (name, Log::Operations, ending, Some(describe)),
+        Rule::Repeated(name, describe) => (name, Log::Access, Ending::Call, Some(describe)),
+        Rule::Unrecorded(name) => (name, Log::Access, Ending::Status, None),
+        Rule::Internal => return inner.call(request).await,
+    };
     let (parts, mut body) = request.into_parts();
     let metadata = MetadataMap::from_headers(parts.headers.clone());
     let head = tonic::Request::from_parts(metadata, parts.extensions.clone(), ());
     let start = |log, details| {
         let requester = requester::of(&cluster, &head);
         Operation::start(&cluster, log, Record { requester, ..Record::started(name, details) })
-    };
-    let (log, ending, describe) = match rule {
-        Rule::Operation(ending, describe) => (Log::Operations, ending, Some(describe)),
-        Rule::Repeated(describe) => (Log::Access, Ending::Call, Some(describe)),
-        Rule::Unrecorded => (Log::Access, Ending::Status, None),
     };
     let mut details = None;
     if let Some(describe) = describe.filter(|_| !is_denied(&cluster, &head)) {

@@ -16,7 +16,7 @@ use tower::layer::layer_fn;
 use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use crate::{
-    api::{audit::Audit, peer_service::PeerService, service::Service},
+    api::{audit::Audit, guard::Guard, peer_service::PeerService, service::Service},
     certificates::{refusal, revocation},
     cluster::AgentContext,
     error::AgentError,
@@ -25,7 +25,7 @@ use crate::{
         connection::{HeldIo, MESSAGE_BYTES_MAX, Open, own, pair},
         transport::Dispatch,
     },
-    group_membership::authorize::{self, Caller, Guard, MembershipOf},
+    group_membership::authorize::{self, Caller, MembershipOf},
 };
 
 /// Capacity of the queue of connections that have finished their handshake.

@@ -21,6 +21,7 @@ use wire::{
     raftpb,
 };
 
+use super::policy::Rpc;
 use crate::{
     backups,
     cluster::AgentContext,
@@ -57,7 +58,7 @@ impl Peers for PeerService {
         request: Request<GreetRequest>,
     ) -> Result<Response<GreetResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Greet", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Greet, None).await?;
         if let Some(name) = request.metadata().get_bin(INVITING_CLUSTER) {
             self.check_cluster(&String::from_utf8_lossy(&name.to_bytes().unwrap_or_default()))?;
         }
@@ -74,7 +75,7 @@ impl Peers for PeerService {
         request: Request<PrepareRequest>,
     ) -> Result<Response<PrepareResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Prepare", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Prepare, None).await?;
         let PrepareRequest { record, adopts } = request.into_inner();
         let proposal = proposal(&record)?;
         let purpose = if adopts { Purpose::Adopt } else { Purpose::Create };
@@ -94,7 +95,7 @@ impl Peers for PeerService {
         request: Request<BeginRequest>,
     ) -> Result<Response<BeginResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Begin", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Begin, None).await?;
         let proposal = proposal(&request.into_inner().record)?;
         authorize::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
         let started = self
@@ -111,7 +112,7 @@ impl Peers for PeerService {
         request: Request<EnlistRequest>,
     ) -> Result<Response<EnlistResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Enlist", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Enlist, None).await?;
         let EnlistRequest { group, member, contacts } = request.into_inner();
         let contacts: Vec<Contact> = serde_json::from_str(&contacts)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -135,7 +136,7 @@ impl Peers for PeerService {
             let message = raftpb::Message::decode(message)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             if evaluated != Some(message.from) {
-                self.evaluate(caller.as_ref(), "Post", Some(message.from)).await?;
+                self.evaluate(caller.as_ref(), Rpc::Post, Some(message.from)).await?;
                 evaluated = Some(message.from);
             }
             self.cluster.control.step(message);
@@ -162,7 +163,7 @@ impl Peers for PeerService {
         let clock = &self.cluster.host.settings.clock;
         let received_ms = base::unix_ms(clock.wall());
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Look", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Look, None).await?;
         let facts = self.observe(request.into_inner()).await?;
         let facts =
             serde_json::to_string(&facts).map_err(|error| Status::internal(error.to_string()))?;
@@ -175,7 +176,7 @@ impl Peers for PeerService {
         request: Request<InterruptRequest>,
     ) -> Result<Response<InterruptResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Interrupt", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Interrupt, None).await?;
         let InterruptRequest { group, goal } = request.into_inner();
         self.check_group(group)?;
         self.cluster.interrupt(goal);
@@ -187,7 +188,7 @@ impl Peers for PeerService {
         request: Request<GiveUpRequest>,
     ) -> Result<Response<GiveUpResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "GiveUp", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::GiveUp, None).await?;
         let GiveUpRequest { group, reason, chosen } = request.into_inner();
         self.check_group(group)?;
         let done = succession::leave(&self.cluster, &self.group, group, reason, chosen).await;
@@ -199,7 +200,7 @@ impl Peers for PeerService {
         request: Request<ImageRequest>,
     ) -> Result<Response<Self::ImageStream>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Image", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Image, None).await?;
         let request = request.into_inner();
         self.check_group(request.group)?;
         let known = self.cluster.control.applied(request.min_index);
@@ -221,7 +222,7 @@ impl Peers for PeerService {
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Backup", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Backup, None).await?;
         let BackupRequest { group, id, offset } = request.into_inner();
         self.check_group(group)?;
         backups::chunks(&self.cluster, &id, offset).await.map(Response::new)
@@ -232,7 +233,7 @@ impl Peers for PeerService {
         request: Request<PrepareDataRequest>,
     ) -> Result<Response<PrepareDataResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "PrepareData", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::PrepareData, None).await?;
         let report = serde_json::to_string(&self.prepare_restore(request.get_ref()).await?);
         let report = report.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(PrepareDataResponse { report }))
@@ -243,7 +244,7 @@ impl Peers for PeerService {
         request: Request<WitnessRequest>,
     ) -> Result<Response<WitnessResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.evaluate(caller.as_ref(), "Witness", None).await?;
+        self.evaluate(caller.as_ref(), Rpc::Witness, None).await?;
         self.check_group(request.into_inner().group)?;
         let voters = host::preview_voters(&self.cluster.host).await.map_err(precondition)?;
         let json =
@@ -298,10 +299,11 @@ impl PeerService {
     async fn evaluate(
         &self,
         caller: Option<&Caller>,
-        call: &str,
+        rpc: Rpc,
         member: Option<u64>,
     ) -> Result<(), Status> {
-        authorize::evaluate(&self.cluster, &self.group, caller, call, member).await?;
+        authorize::evaluate(&self.cluster, &self.group, caller, rpc.name(), rpc.access(), member)
+            .await?;
         self.cluster
             .clone_refusal()
             .map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))

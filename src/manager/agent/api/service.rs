@@ -7,19 +7,7 @@ use supervise::discover;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
-use wire::agentpb::{
-    AdmitWritesRequest, AdmitWritesResponse, AdoptRequest, ApplyRequest, ArchivesRequest,
-    ArchivesResponse, BeginSuccessorResponse, CheckBackupsRequest, CheckBackupsResponse,
-    CreateBackupRequest, DefragmentRequest, DestroyRequest, DrainRequest, EventsRequest,
-    EventsResponse, EvidenceRequest, EvidenceResponse, FoundRequest, FoundResponse, HelloRequest,
-    HelloResponse, ListBackupsRequest, ListBackupsResponse, LogChunk, MajorityRequest,
-    MajorityResponse, PauseRequest, PlanRequest, PlanResponse, PurgeArchiveRequest,
-    PurgeArchiveResponse, ReadBackupFileRequest, ReadBackupFileResponse, ReadLogsRequest,
-    RecordDeltasRequest, RecordDeltasResponse, RecoverRequest, ReportRequest, ReportResponse,
-    RestartRequest, ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse,
-    StageSnapshotRequest, StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse,
-    StopRequest, VerifyBackupRequest, agent_server::Agent,
-};
+use wire::agentpb::{self as pb, agent_server::Agent};
 
 use super::{audit, keys::KeyRelay, logs::send_log, readers, specs};
 use crate::{
@@ -47,8 +35,8 @@ pub(crate) struct Service {
     pub(crate) relay: Arc<KeyRelay>,
 }
 
-type ProgressResult = Result<Response<ProgressStream>, Status>;
-type LogStream = Pin<Box<dyn Stream<Item = Result<LogChunk, Status>> + Send>>;
+type Reply<T> = Result<Response<T>, Status>;
+type LogStream = Pin<Box<dyn Stream<Item = Result<pb::LogChunk, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Agent for Service {
@@ -71,8 +59,9 @@ impl Agent for Service {
     type ReplayKeysStream = super::keys::ReplayStream;
     type ReadV2KeysStream = backups::v2_keys::V2KeysStream;
 
-    async fn apply(&self, request: Request<ApplyRequest>) -> ProgressResult {
-        let (origin, ApplyRequest { source, text, .. }) = (Origin::of(&request), request.get_ref());
+    async fn apply(&self, request: Request<pb::ApplyRequest>) -> Reply<ProgressStream> {
+        let (origin, pb::ApplyRequest { source, text, .. }) =
+            (Origin::of(&request), request.get_ref());
         let draft = load_draft(&self.router.cluster, source, text);
         let mut notes = String::new();
         if let (Ok(draft), Origin::Operator) = (draft, origin) {
@@ -82,18 +71,15 @@ impl Agent for Service {
         Ok(lines.map(|lines| progress::after_notes(&notes, lines)))
     }
 
-    async fn prepare_restore(&self, request: Request<ApplyRequest>) -> ProgressResult {
+    async fn prepare_restore(&self, request: Request<pb::ApplyRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::PrepareRestore).await
     }
 
-    async fn adopt(&self, request: Request<AdoptRequest>) -> ProgressResult {
+    async fn adopt(&self, request: Request<pb::AdoptRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Adopt).await
     }
 
-    async fn found(
-        &self,
-        request: Request<FoundRequest>,
-    ) -> Result<Response<FoundResponse>, Status> {
+    async fn found(&self, request: Request<pb::FoundRequest>) -> Reply<pb::FoundResponse> {
         let trusted = Some(request.into_inner().trusted).filter(|file| !file.is_empty());
         let host = &self.router.cluster.host;
         let disk = &*host.settings.disk;
@@ -102,21 +88,18 @@ impl Agent for Service {
                 .await;
         let json =
             serde_json::to_string(&members).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(FoundResponse { json, warnings }))
+        Ok(Response::new(pb::FoundResponse { json, warnings }))
     }
 
-    async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
+    async fn plan(&self, request: Request<pb::PlanRequest>) -> Reply<pb::PlanResponse> {
         Box::pin(specs::plan(&self.router.cluster, request)).await.map(Response::new)
     }
 
-    async fn spec(&self, request: Request<SpecRequest>) -> Result<Response<SpecResponse>, Status> {
+    async fn spec(&self, request: Request<pb::SpecRequest>) -> Reply<pb::SpecResponse> {
         Ok(Response::new(specs::applied(&self.router.cluster, request).await))
     }
 
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let cluster = &self.router.cluster;
         let report = gather::gather(cluster).await;
         let json = readers::json_for(cluster, &request, &report)?;
@@ -126,13 +109,10 @@ impl Agent for Service {
             None => Ok(String::new()),
         };
         let lineage_json = lineage_json.map_err(|e| Status::internal(e.to_string()))?;
-        Ok(Response::new(StatusResponse { json, lineage_json }))
+        Ok(Response::new(pb::StatusResponse { json, lineage_json }))
     }
 
-    async fn diagnose(
-        &self,
-        request: Request<wire::agentpb::DiagnoseRequest>,
-    ) -> Result<Response<wire::agentpb::DiagnoseResponse>, Status> {
+    async fn diagnose(&self, request: Request<pb::DiagnoseRequest>) -> Reply<pb::DiagnoseResponse> {
         let may_forward = Origin::of(&request) == Origin::Operator;
         let cluster = &self.router.cluster;
         crate::doctor::serve::answer(cluster, request.into_inner(), may_forward)
@@ -140,90 +120,66 @@ impl Agent for Service {
             .map(Response::new)
     }
 
-    async fn events(
-        &self,
-        request: Request<EventsRequest>,
-    ) -> Result<Response<EventsResponse>, Status> {
+    async fn events(&self, request: Request<pb::EventsRequest>) -> Reply<pb::EventsResponse> {
         let after = request.get_ref().after;
         let state = self.router.cluster.control.state();
         let newer: Vec<_> = state.events.iter().filter(|event| event.number > after).collect();
         let json = readers::json_for(&self.router.cluster, &request, &newer)?;
-        Ok(Response::new(EventsResponse { json }))
+        Ok(Response::new(pb::EventsResponse { json }))
     }
 
-    async fn audit(
-        &self,
-        request: Request<wire::agentpb::AuditRequest>,
-    ) -> Result<Response<wire::agentpb::AuditResponse>, Status> {
+    async fn audit(&self, request: Request<pb::AuditRequest>) -> Reply<pb::AuditResponse> {
         audit::serve::read(&self.router.cluster, &request.get_ref().host).await.map(Response::new)
     }
 
     async fn report_operation(
         &self,
-        request: Request<wire::agentpb::ReportOperationRequest>,
-    ) -> Result<Response<wire::agentpb::ReportOperationResponse>, Status> {
+        request: Request<pb::ReportOperationRequest>,
+    ) -> Reply<pb::ReportOperationResponse> {
         audit::serve::report(&self.router.cluster, request).await;
-        Ok(Response::new(wire::agentpb::ReportOperationResponse {}))
+        Ok(Response::new(pb::ReportOperationResponse {}))
     }
 
-    async fn keys(
-        &self,
-        request: Request<wire::agentpb::KeysRequest>,
-    ) -> Result<Response<wire::agentpb::KeysResponse>, Status> {
+    async fn keys(&self, request: Request<pb::KeysRequest>) -> Reply<pb::KeysResponse> {
         self.relay.answer(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
     async fn replay_keys(
         &self,
-        request: Request<wire::agentpb::ReplayKeysRequest>,
-    ) -> Result<Response<Self::ReplayKeysStream>, Status> {
+        request: Request<pb::ReplayKeysRequest>,
+    ) -> Reply<Self::ReplayKeysStream> {
         self.relay.replay(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
-    async fn users(
-        &self,
-        _: Request<wire::agentpb::UsersRequest>,
-    ) -> Result<Response<wire::agentpb::UsersResponse>, Status> {
+    async fn users(&self, _: Request<pb::UsersRequest>) -> Reply<pb::UsersResponse> {
         accounts::call::list(&self.router.cluster, &*self.router.spec()?).await.map(Response::new)
     }
 
     async fn set_password(
         &self,
-        request: Request<wire::agentpb::SetPasswordRequest>,
-    ) -> Result<Response<wire::agentpb::SetPasswordResponse>, Status> {
+        request: Request<pb::SetPasswordRequest>,
+    ) -> Reply<pb::SetPasswordResponse> {
         let (cluster, spec) = (&self.router.cluster, self.router.spec()?);
         accounts::call::set_password(cluster, &spec, request.get_ref()).await.map(Response::new)
     }
 
-    async fn history(
-        &self,
-        request: Request<wire::agentpb::HistoryRequest>,
-    ) -> Result<Response<wire::agentpb::HistoryResponse>, Status> {
+    async fn history(&self, request: Request<pb::HistoryRequest>) -> Reply<pb::HistoryResponse> {
         let origin = Origin::of(&request);
         sampling::answer(&self.router.cluster, request.into_inner(), origin)
             .await
             .map(Response::new)
     }
 
-    async fn clients(
-        &self,
-        request: Request<wire::agentpb::ClientsRequest>,
-    ) -> Result<Response<wire::agentpb::ClientsResponse>, Status> {
+    async fn clients(&self, request: Request<pb::ClientsRequest>) -> Reply<pb::ClientsResponse> {
         clients::serve::answer(&self.router.cluster, Origin::of(&request)).await.map(Response::new)
     }
 
-    async fn evidence(
-        &self,
-        request: Request<EvidenceRequest>,
-    ) -> Result<Response<EvidenceResponse>, Status> {
+    async fn evidence(&self, request: Request<pb::EvidenceRequest>) -> Reply<pb::EvidenceResponse> {
         let request = request.into_inner();
         recovery::evidence(&self.router.cluster, &request).await.map(Response::new)
     }
 
-    async fn majority(
-        &self,
-        request: Request<MajorityRequest>,
-    ) -> Result<Response<MajorityResponse>, Status> {
+    async fn majority(&self, request: Request<pb::MajorityRequest>) -> Reply<pb::MajorityResponse> {
         let call = request.into_inner();
         let found = succession::observe(&self.router.cluster, &call).await?;
         let refused = succession::check_lost_hosts(&found, &call).await.err();
@@ -233,22 +189,19 @@ impl Agent for Service {
 
     async fn begin_successor(
         &self,
-        request: Request<MajorityRequest>,
-    ) -> Result<Response<BeginSuccessorResponse>, Status> {
+        request: Request<pb::MajorityRequest>,
+    ) -> Reply<pb::BeginSuccessorResponse> {
         let group = succession::begin(&self.router.cluster, &request.into_inner()).await?;
-        Ok(Response::new(BeginSuccessorResponse { group }))
+        Ok(Response::new(pb::BeginSuccessorResponse { group }))
     }
 
-    async fn report(
-        &self,
-        request: Request<ReportRequest>,
-    ) -> Result<Response<ReportResponse>, Status> {
+    async fn report(&self, request: Request<pb::ReportRequest>) -> Reply<pb::ReportResponse> {
         let state = self.router.cluster.control.state();
         let id = request.into_inner().id;
         Ok(Response::new(recovery::report(&state, id)?))
     }
 
-    async fn recover(&self, request: Request<RecoverRequest>) -> ProgressResult {
+    async fn recover(&self, request: Request<pb::RecoverRequest>) -> Reply<ProgressStream> {
         let cluster = &self.router.cluster;
         cluster
             .backups
@@ -257,42 +210,39 @@ impl Agent for Service {
         self.router.submit(request, Call::Recover).await
     }
 
-    async fn stop(&self, request: Request<StopRequest>) -> ProgressResult {
+    async fn stop(&self, request: Request<pb::StopRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Stop).await
     }
 
-    async fn destroy(&self, request: Request<DestroyRequest>) -> ProgressResult {
+    async fn destroy(&self, request: Request<pb::DestroyRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Destroy).await
     }
 
-    async fn start(&self, request: Request<StartRequest>) -> ProgressResult {
+    async fn start(&self, request: Request<pb::StartRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Start).await
     }
 
-    async fn restart(&self, request: Request<RestartRequest>) -> ProgressResult {
+    async fn restart(&self, request: Request<pb::RestartRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Restart).await
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<wire::agentpb::MoveLeaderRequest>,
-    ) -> ProgressResult {
+    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::MoveLeader).await
     }
 
-    async fn drain(&self, request: Request<DrainRequest>) -> ProgressResult {
+    async fn drain(&self, request: Request<pb::DrainRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Drain).await
     }
 
-    async fn pause(&self, mut request: Request<PauseRequest>) -> ProgressResult {
+    async fn pause(&self, mut request: Request<pb::PauseRequest>) -> Reply<ProgressStream> {
         request.get_mut().reason = escape_controls(&request.get_ref().reason);
         self.router.submit(request, Call::Pause).await
     }
 
     async fn read_logs(
         &self,
-        request: Request<ReadLogsRequest>,
-    ) -> Result<Response<Self::ReadLogsStream>, Status> {
+        request: Request<pb::ReadLogsRequest>,
+    ) -> Reply<Self::ReadLogsStream> {
         let origin = Origin::of(&request);
         let request = request.into_inner();
         let (cluster, spec) = (&self.router.cluster, self.router.spec()?);
@@ -324,10 +274,7 @@ impl Agent for Service {
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
-    async fn archives(
-        &self,
-        request: Request<ArchivesRequest>,
-    ) -> Result<Response<ArchivesResponse>, Status> {
+    async fn archives(&self, request: Request<pb::ArchivesRequest>) -> Reply<pb::ArchivesResponse> {
         let is_forwarded = Origin::of(&request) != Origin::Operator;
         let cluster = &self.router.cluster;
         archives::list(cluster, request.into_inner(), is_forwarded).await.map(Response::new)
@@ -335,8 +282,8 @@ impl Agent for Service {
 
     async fn purge_archive(
         &self,
-        request: Request<PurgeArchiveRequest>,
-    ) -> Result<Response<PurgeArchiveResponse>, Status> {
+        request: Request<pb::PurgeArchiveRequest>,
+    ) -> Reply<pb::PurgeArchiveResponse> {
         let is_forwarded = Origin::of(&request) != Origin::Operator;
         let cluster = &self.router.cluster;
         let (requester, path) = (requester::of(cluster, &request), request.get_ref().path.clone());
@@ -344,10 +291,13 @@ impl Agent for Service {
         if !is_forwarded {
             requester::record_later(cluster, requester, format!("delete the archive {path}"));
         }
-        Ok(Response::new(PurgeArchiveResponse {}))
+        Ok(Response::new(pb::PurgeArchiveResponse {}))
     }
 
-    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> ProgressResult {
+    async fn create_backup(
+        &self,
+        request: Request<pb::CreateBackupRequest>,
+    ) -> Reply<ProgressStream> {
         let may_delegate = Origin::of(&request) == Origin::Operator;
         let cluster = &self.router.cluster;
         let requester = requester::of(cluster, &request);
@@ -360,7 +310,10 @@ impl Agent for Service {
         Ok(Response::new(progress))
     }
 
-    async fn verify_backup(&self, request: Request<VerifyBackupRequest>) -> ProgressResult {
+    async fn verify_backup(
+        &self,
+        request: Request<pb::VerifyBackupRequest>,
+    ) -> Reply<ProgressStream> {
         let may_delegate = Origin::of(&request) == Origin::Operator;
         backups::inspect(self.router.cluster.clone(), request.into_inner().id, may_delegate)
             .await
@@ -369,23 +322,23 @@ impl Agent for Service {
 
     async fn admit_writes(
         &self,
-        request: Request<AdmitWritesRequest>,
-    ) -> Result<Response<AdmitWritesResponse>, Status> {
+        request: Request<pb::AdmitWritesRequest>,
+    ) -> Reply<pb::AdmitWritesResponse> {
         key_writes::admit(&self.router.cluster, &request).await.map(Response::new)
     }
 
     async fn record_deltas(
         &self,
-        _: Request<RecordDeltasRequest>,
-    ) -> Result<Response<RecordDeltasResponse>, Status> {
+        _: Request<pb::RecordDeltasRequest>,
+    ) -> Reply<pb::RecordDeltasResponse> {
         backups::record_now(&self.router.cluster).await;
-        Ok(Response::new(RecordDeltasResponse {}))
+        Ok(Response::new(pb::RecordDeltasResponse {}))
     }
 
     async fn list_backups(
         &self,
-        request: Request<ListBackupsRequest>,
-    ) -> Result<Response<ListBackupsResponse>, Status> {
+        request: Request<pb::ListBackupsRequest>,
+    ) -> Reply<pb::ListBackupsResponse> {
         let is_operator = Caller::of_request(&request).is_none_or(|it| it.may_change_things());
         if request.get_ref().directories.is_some() && !is_operator {
             return Err(Status::permission_denied(
@@ -397,22 +350,22 @@ impl Agent for Service {
 
     async fn read_backup_file(
         &self,
-        request: Request<ReadBackupFileRequest>,
-    ) -> Result<Response<ReadBackupFileResponse>, Status> {
+        request: Request<pb::ReadBackupFileRequest>,
+    ) -> Reply<pb::ReadBackupFileResponse> {
         backups::catalog::read(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
     async fn describe_deltas(
         &self,
-        request: Request<wire::agentpb::DescribeDeltasRequest>,
-    ) -> Result<Response<wire::agentpb::DescribeDeltasResponse>, Status> {
+        request: Request<pb::DescribeDeltasRequest>,
+    ) -> Reply<pb::DescribeDeltasResponse> {
         backups::catalog::describe_deltas(&self.router.cluster, request).await.map(Response::new)
     }
 
     async fn check_backups(
         &self,
-        request: Request<CheckBackupsRequest>,
-    ) -> Result<Response<CheckBackupsResponse>, Status> {
+        request: Request<pb::CheckBackupsRequest>,
+    ) -> Reply<pb::CheckBackupsResponse> {
         let asks_others = Origin::of(&request) == Origin::Operator;
         backups::check_files(&self.router.cluster, request.get_ref(), asks_others)
             .await
@@ -421,57 +374,54 @@ impl Agent for Service {
 
     async fn prune_backups(
         &self,
-        request: Request<wire::agentpb::PruneBackupsRequest>,
-    ) -> Result<Response<wire::agentpb::PruneBackupsResponse>, Status> {
+        request: Request<pb::PruneBackupsRequest>,
+    ) -> Reply<pb::PruneBackupsResponse> {
         let asks_others = Origin::of(&request) == Origin::Operator;
         backups::prune_on_request(self.router.cluster.clone(), asks_others).await.map(Response::new)
     }
 
     async fn read_v2_keys(
         &self,
-        request: Request<wire::agentpb::V2KeysRequest>,
-    ) -> Result<Response<Self::ReadV2KeysStream>, Status> {
+        request: Request<pb::V2KeysRequest>,
+    ) -> Reply<Self::ReadV2KeysStream> {
         let node = request.into_inner().node;
         backups::v2_keys::answer(&self.router.cluster, &node).await.map(Response::new)
     }
 
     async fn stage_snapshot(
         &self,
-        request: Request<StageSnapshotRequest>,
-    ) -> Result<Response<StageSnapshotResponse>, Status> {
+        request: Request<pb::StageSnapshotRequest>,
+    ) -> Reply<pb::StageSnapshotResponse> {
         backups::stage(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
     async fn build_snapshot(
         &self,
-        request: Request<wire::agentpb::BuildSnapshotRequest>,
-    ) -> Result<Response<Self::BuildSnapshotStream>, Status> {
+        request: Request<pb::BuildSnapshotRequest>,
+    ) -> Reply<Self::BuildSnapshotStream> {
         let cluster = self.router.cluster.clone();
         recovery::snapshot::build(cluster, request.into_inner()).await.map(Response::new)
     }
 
-    async fn defragment(&self, request: Request<DefragmentRequest>) -> ProgressResult {
+    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Reply<ProgressStream> {
         self.router.submit(request, Call::Defragment).await
     }
 
     async fn certificates(
         &self,
-        request: Request<wire::agentpb::CertificatesRequest>,
-    ) -> Result<Response<wire::agentpb::CertificatesResponse>, Status> {
+        request: Request<pb::CertificatesRequest>,
+    ) -> Reply<pb::CertificatesResponse> {
         crate::certificates::call::answer(&self.router.cluster, request).await.map(Response::new)
     }
 
-    async fn store_ca(
-        &self,
-        request: Request<wire::agentpb::StoreCaRequest>,
-    ) -> Result<Response<wire::agentpb::StoreCaResponse>, Status> {
+    async fn store_ca(&self, request: Request<pb::StoreCaRequest>) -> Reply<pb::StoreCaResponse> {
         crate::certificates::store_ca::answer(&self.router.cluster, request)
             .await
             .map(Response::new)
     }
 
-    async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
-        let mut response = Response::new(HelloResponse {
+    async fn hello(&self, _: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
+        let mut response = Response::new(pb::HelloResponse {
             pid: i32::try_from(std::process::id()).unwrap_or(0),
             version: control::build_name().to_owned(),
             host: self.router.cluster.host.name().unwrap_or_default().to_owned(),
@@ -481,11 +431,8 @@ impl Agent for Service {
         Ok(response)
     }
 
-    async fn shutdown(
-        &self,
-        _: Request<ShutdownRequest>,
-    ) -> Result<Response<ShutdownResponse>, Status> {
+    async fn shutdown(&self, _: Request<pb::ShutdownRequest>) -> Reply<pb::ShutdownResponse> {
         self.shutdown.send_replace(true);
-        Ok(Response::new(ShutdownResponse {}))
+        Ok(Response::new(pb::ShutdownResponse {}))
     }
 }

@@ -1,68 +1,50 @@
 //! Authorizes calls by the role in the caller's certificate and, for an agent, by its membership of
 //! the control group. Nothing is checked in plain text or on the unix socket, whose mode is 0600.
+//! `api::policy` assigns an [`Access`] to each call.
 
-use std::{
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::sync::Arc;
 
 use control::Contact;
-use futures::future::{Either, Ready, ready};
 use spec::tls::bare;
 use tls::{Certificate, Role, TlsIo};
-use tonic::{
-    Code, Status,
-    body::Body,
-    codegen::{
-        Service,
-        http::{Request, Response},
-    },
-};
+use tonic::{Code, Status};
 
 use crate::{
     cluster::AgentContext,
     group::{AgentGroup, refusal::GroupRefusal},
 };
 
-/// The calls that a reader may make. All others need the operator role, even `ReadLogs`, because
-/// stock etcd logs the names of keys.
-const READ_ONLY: [&str; 12] = [
-    "Hello",
-    "Plan",
-    "Spec",
-    "Status",
-    "Events",
-    "History",
-    "Clients",
-    "Archives",
-    "Evidence",
-    "Majority",
-    "Report",
-    "ListBackups",
-];
-/// The verdict for each call between agents. The columns follow [`Membership`]: no group, member,
-/// awaited, stranger.
-const AMONG_AGENTS: [(&str, [Verdict; 4]); 13] = {
-    use Verdict::{IfVouched, No, Yes};
-    [
-        // Open to all agents, so that a removed agent can learn of its removal.
-        ("Greet", [Yes, Yes, Yes, Yes]),
-        ("Prepare", [Yes, Yes, Yes, No]),
-        ("Begin", [Yes, Yes, Yes, No]),
-        ("Enlist", [Yes, Yes, IfVouched, IfVouched]),
-        ("Post", [No, Yes, IfVouched, IfVouched]),
-        ("Heartbeats", [No, Yes, IfVouched, IfVouched]),
-        ("Look", [Yes, Yes, IfVouched, IfVouched]),
-        ("Interrupt", [No, Yes, IfVouched, IfVouched]),
-        ("Witness", [No, Yes, IfVouched, IfVouched]),
-        ("GiveUp", [No, Yes, IfVouched, IfVouched]),
-        ("PrepareData", [No, Yes, No, No]),
-        ("Image", [No, Yes, IfVouched, IfVouched]),
-        ("Backup", [No, Yes, IfVouched, IfVouched]),
-    ]
-};
-/// The verdicts for operator calls made by an agent. Only members forward such calls.
-const OF_OPERATORS: [Verdict; 4] = [Verdict::No, Verdict::Yes, Verdict::No, Verdict::No];
+/// Who may make a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Every role, including an agent outside the group.
+    Identification,
+    /// Readers, operators, and the members of the group, which forward their calls.
+    Reader,
+    /// Operators and the members of the group.
+    Operator,
+    /// Only agents, with one verdict for each [`Membership`], in that order.
+    Agents([Verdict; 4]),
+}
+
+impl Access {
+    const fn role(self) -> Role {
+        match self {
+            Self::Identification | Self::Reader => Role::Reader,
+            Self::Operator => Role::Operator,
+            Self::Agents(_) => Role::Agent,
+        }
+    }
+
+    /// The verdict for a caller with an agent's certificate.
+    const fn verdict(self, membership: Membership) -> Verdict {
+        match (self, membership) {
+            (Self::Agents(verdicts), _) => verdicts[membership as usize],
+            (Self::Identification, _) | (_, Membership::Member) => Verdict::Yes,
+            _ => Verdict::No,
+        }
+    }
+}
 
 /// The relation of a caller's host to this agent's group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +61,7 @@ pub(crate) enum Membership {
 
 /// Whether a call is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+pub(crate) enum Verdict {
     /// Allowed, on behalf of the caller's own host.
     Yes,
     /// Allowed if a known member confirms the caller's membership. This agent's log may be behind.
@@ -111,16 +93,19 @@ impl Caller {
         }))
     }
 
-    /// Checks the caller's role for a path such as `/agentpb.Agent/Apply`. An agent may make
-    /// operator calls only as a member. Calls between agents are checked further by [`evaluate`],
-    /// which needs the request.
-    fn may(&self, path: &str, membership: &dyn Fn(&str) -> Membership) -> Result<(), Status> {
-        let needed = needed_role(path);
+    /// Checks the caller's role for a call such as `Apply`. Calls between agents are checked
+    /// further by [`evaluate`], which needs the request.
+    pub(crate) fn may(
+        &self,
+        call: &str,
+        access: Access,
+        membership: &dyn Fn(&str) -> Membership,
+    ) -> Result<(), Status> {
+        let needed = access.role();
         if self.role == Some(Role::Agent) && needed != Role::Agent {
             let host = self.host()?;
             let membership = membership(host);
-            let call = path.rsplit('/').next().unwrap_or_default();
-            return match verdict(path, membership) {
+            return match access.verdict(membership) {
                 Verdict::Yes => Ok(()),
                 Verdict::IfVouched | Verdict::No => Err(refusal(host, call, membership)),
             };
@@ -128,7 +113,7 @@ impl Caller {
         if self.role.is_some_and(|role| role >= needed) {
             return Ok(());
         }
-        let call = path.rsplit('/').next().unwrap_or_default().to_lowercase();
+        let call = call.to_lowercase();
         let role = self.role.map_or_else(|| "no role".to_owned(), |role| format!("role {role}"));
         Err(Status::permission_denied(format!(
             "the certificate of {} has {role}, but the call `{call}` requires role {needed}. Create a \
@@ -169,65 +154,8 @@ impl Caller {
     }
 }
 
-fn needed_role(path: &str) -> Role {
-    match path.rsplit_once('/') {
-        Some(("/agentpb.Agent", call)) if READ_ONLY.contains(&call) => Role::Reader,
-        Some(("/agentpb.Agent", _)) => Role::Operator,
-        _ => Role::Agent,
-    }
-}
-
 /// Looks up a host's [`Membership`].
 pub(crate) type MembershipOf = Arc<dyn Fn(&str) -> Membership + Send + Sync>;
-
-/// Middleware that rejects every call for which the caller lacks the role.
-#[derive(Clone)]
-pub(crate) struct Guard<S> {
-    pub(crate) inner: S,
-    pub(crate) membership_of: MembershipOf,
-}
-
-impl<S> Service<Request<Body>> for Guard<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        // The listener sets this on every connection, so a request without it is refused.
-        let caller = request.extensions().get::<Option<Caller>>();
-        let evaluated = match caller {
-            Some(Some(caller)) => caller.may(request.uri().path(), &*self.membership_of),
-            Some(None) => Ok(()),
-            None => Err(Status::permission_denied("cannot identify the caller")),
-        };
-        match evaluated {
-            Ok(()) => Either::Left(self.inner.call(request)),
-            Err(status) => Either::Right(ready(Ok(status.into_http()))),
-        }
-    }
-}
-
-/// The verdict for a call with an agent's certificate. `path` is, for example,
-/// `/agentpb.Peers/Post`.
-fn verdict(path: &str, membership: Membership) -> Verdict {
-    let row = match path.rsplit_once('/') {
-        Some(("/agentpb.Agent", "Hello")) => [Verdict::Yes; 4],
-        Some(("/agentpb.Agent", _)) => OF_OPERATORS,
-        Some(("/agentpb.Peers", call)) => AMONG_AGENTS
-            .iter()
-            .find(|(name, _)| *name == call)
-            .map_or([Verdict::No; 4], |(_, row)| *row),
-        _ => [Verdict::No; 4],
-    };
-    row[membership as usize]
-}
 
 /// A host's membership according to the entries that this agent has applied.
 pub(crate) fn membership(cluster: &AgentContext, group: &AgentGroup, host: &str) -> Membership {
@@ -266,6 +194,7 @@ pub(crate) async fn evaluate(
     group: &AgentGroup,
     caller: Option<&Caller>,
     call: &str,
+    access: Access,
     member: Option<u64>,
 ) -> Result<(), Status> {
     let Some(caller) = caller else { return Ok(()) };
@@ -277,7 +206,7 @@ pub(crate) async fn evaluate(
         return Ok(());
     }
     let membership = membership(cluster, group, host);
-    match verdict(&format!("/agentpb.Peers/{call}"), membership) {
+    match access.verdict(membership) {
         Verdict::Yes => {}
         Verdict::IfVouched if group.is_vouched(cluster, host, member).await => return Ok(()),
         Verdict::IfVouched | Verdict::No => return Err(refusal(host, call, membership)),
@@ -341,46 +270,27 @@ mod tests {
 
     #[test]
     fn each_role_includes_the_lower_roles() {
-        let calls = [
-            ("/agentpb.Agent/Status", Role::Reader),
-            ("/agentpb.Agent/Plan", Role::Reader),
-            ("/agentpb.Agent/Spec", Role::Reader),
-            ("/agentpb.Agent/Events", Role::Reader),
-            ("/agentpb.Agent/Clients", Role::Reader),
-            ("/agentpb.Agent/History", Role::Reader),
-            ("/agentpb.Agent/Archives", Role::Reader),
-            ("/agentpb.Agent/PurgeArchive", Role::Operator),
-            ("/agentpb.Agent/Evidence", Role::Reader),
-            ("/agentpb.Agent/Report", Role::Reader),
-            ("/agentpb.Agent/Majority", Role::Reader),
-            ("/agentpb.Agent/BeginSuccessor", Role::Operator),
-            ("/agentpb.Agent/Recover", Role::Operator),
-            ("/agentpb.Agent/Apply", Role::Operator),
-            ("/agentpb.Agent/Stop", Role::Operator),
-            ("/agentpb.Agent/Shutdown", Role::Operator),
-            // Unknown calls need the operator role.
-            ("/agentpb.Agent/Anything", Role::Operator),
-            ("/agentpb.Peers/Post", Role::Agent),
-            ("/agentpb.Peers/Heartbeats", Role::Agent),
-            ("/agentpb.Peers/Greet", Role::Agent),
-            ("/else", Role::Agent),
-        ];
-        for (call, needed) in calls {
+        for (access, needed) in [
+            (Access::Identification, Role::Reader),
+            (Access::Reader, Role::Reader),
+            (Access::Operator, Role::Operator),
+            (Access::Agents([Verdict::Yes; 4]), Role::Agent),
+        ] {
             for role in [Role::Reader, Role::Operator, Role::Agent] {
                 let host = (role == Role::Agent).then(|| "h1".to_owned());
                 let caller = Caller { name: "ann".to_owned(), role: Some(role), host };
-                let may = caller.may(call, &|_| Membership::Member).is_ok();
-                assert_eq!(may, role >= needed, "{role} {call}");
+                let may = caller.may("Call", access, &|_| Membership::Member).is_ok();
+                assert_eq!(may, role >= needed, "{role} {access:?}");
             }
             let nobody = Caller { name: "CN=x".to_owned(), role: None, host: None };
-            assert!(nobody.may(call, &|_| Membership::Member).is_err(), "{call}");
+            assert!(nobody.may("Call", access, &|_| Membership::Member).is_err(), "{access:?}");
         }
     }
 
     #[test]
     fn a_refusal_names_the_caller_and_the_call() {
         let reader = Caller { name: "CN=bob".to_owned(), role: Some(Role::Reader), host: None };
-        let refused = reader.may("/agentpb.Agent/Apply", &|_| Membership::Member).unwrap_err();
+        let refused = reader.may("Apply", Access::Operator, &|_| Membership::Member).unwrap_err();
         let text = refused.message();
         assert!(
             text.contains("CN=bob has role reader, but the call `apply` requires role operator"),
@@ -391,59 +301,29 @@ mod tests {
     #[test]
     fn an_agent_that_is_not_in_the_group_is_no_operator() {
         let agent = Caller::agent_of("10.0.0.1");
-        for call in ["Apply", "Status", "Shutdown", "ReadLogs"] {
-            let path = format!("/agentpb.Agent/{call}");
-            assert!(
-                agent.may(&path, &|_| Membership::Member).is_ok(),
-                "it passes on what it was asked"
-            );
-            let refused = agent.may(&path, &|_| Membership::Stranger).unwrap_err();
+        for access in [Access::Reader, Access::Operator] {
+            assert!(agent.may("Call", access, &|_| Membership::Member).is_ok(), "it forwards");
+            let refused = agent.may("Call", access, &|_| Membership::Stranger).unwrap_err();
             assert_eq!(GroupRefusal::of(&refused), Some(GroupRefusal::NotAMember), "{refused}");
         }
         let nameless = Caller { host: None, ..agent };
-        assert!(nameless.may("/agentpb.Agent/Status", &|_| Membership::Member).is_err());
+        assert!(nameless.may("Status", Access::Reader, &|_| Membership::Member).is_err());
         assert!(nameless.host().is_err());
     }
 
     #[test]
-    fn every_call_has_its_answer_for_every_membership() {
+    fn every_access_has_its_answer_for_every_membership() {
         use Verdict::{IfVouched, No, Yes};
         let memberships =
             [Membership::NoGroup, Membership::Member, Membership::Awaited, Membership::Stranger];
-        for (path, row) in [
-            ("/agentpb.Peers/Greet", [Yes, Yes, Yes, Yes]),
-            ("/agentpb.Peers/Prepare", [Yes, Yes, Yes, No]),
-            ("/agentpb.Peers/Begin", [Yes, Yes, Yes, No]),
-            ("/agentpb.Peers/Enlist", [Yes, Yes, IfVouched, IfVouched]),
-            ("/agentpb.Peers/Post", [No, Yes, IfVouched, IfVouched]),
-            ("/agentpb.Peers/Heartbeats", [No, Yes, IfVouched, IfVouched]),
-            ("/agentpb.Peers/Look", [Yes, Yes, IfVouched, IfVouched]),
-            ("/agentpb.Agent/Hello", [Yes, Yes, Yes, Yes]),
-            ("/agentpb.Agent/Apply", [No, Yes, No, No]),
-            ("/agentpb.Agent/Status", [No, Yes, No, No]),
-            ("/agentpb.Agent/Shutdown", [No, Yes, No, No]),
-            // Unknown calls are refused.
-            ("/agentpb.Peers/Anything", [No, No, No, No]),
-            ("/else", [No, No, No, No]),
+        for (access, row) in [
+            (Access::Agents([No, Yes, IfVouched, No]), [No, Yes, IfVouched, No]),
+            (Access::Identification, [Yes, Yes, Yes, Yes]),
+            (Access::Reader, [No, Yes, No, No]),
+            (Access::Operator, [No, Yes, No, No]),
         ] {
-            for (membership, expected) in memberships.into_iter().zip(row) {
-                assert_eq!(verdict(path, membership), expected, "{path} {membership:?}");
-            }
+            assert_eq!(memberships.map(|it| access.verdict(it)), row, "{access:?}");
         }
-    }
-
-    /// A call that is added to the service must be added to the table.
-    #[test]
-    fn the_table_has_all_calls_among_agents() {
-        let proto = include_str!("../../../shared/wire/proto/agent.proto");
-        let service = proto.split("service Peers {").nth(1).and_then(|rest| rest.split('}').next());
-        let calls: Vec<&str> = service
-            .unwrap_or_default()
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next())
-            .collect();
-        let known: Vec<&str> = AMONG_AGENTS.iter().map(|(call, _)| *call).collect();
-        assert_eq!(calls, known);
     }
 
     #[test]

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use tonic::{Response, Status, Streaming, transport::Channel};
 use wire::agentpb::{
     AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, DrainRequest, MoveLeaderRequest,
-    PauseRequest, RecoverRequest, RestartRequest, StartRequest, StopRequest,
+    PauseRequest, Progress, RecoverRequest, RestartRequest, StartRequest, StopRequest,
+    agent_client::AgentClient,
 };
+
+use super::requester::forwarded_for;
 
 /// The timeout of a request that sets none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
@@ -28,6 +32,29 @@ pub enum Call {
 }
 
 impl Call {
+    /// Sends the request to the leader agent.
+    pub(super) async fn forward(
+        self,
+        mut agent: AgentClient<Channel>,
+        requester: &str,
+    ) -> Result<Streaming<Progress>, Status> {
+        let response = match self {
+            Self::Apply(it) => agent.apply(forwarded_for(requester, it)).await,
+            Self::PrepareRestore(it) => agent.prepare_restore(forwarded_for(requester, it)).await,
+            Self::Adopt(it) => agent.adopt(forwarded_for(requester, it)).await,
+            Self::Stop(it) => agent.stop(forwarded_for(requester, it)).await,
+            Self::Destroy(it) => agent.destroy(forwarded_for(requester, it)).await,
+            Self::Start(it) => agent.start(forwarded_for(requester, it)).await,
+            Self::Restart(it) => agent.restart(forwarded_for(requester, it)).await,
+            Self::MoveLeader(it) => agent.move_leader(forwarded_for(requester, it)).await,
+            Self::Drain(it) => agent.drain(forwarded_for(requester, it)).await,
+            Self::Pause(it) => agent.pause(forwarded_for(requester, it)).await,
+            Self::Recover(it) => agent.recover(forwarded_for(requester, it)).await,
+            Self::Defragment(it) => agent.defragment(forwarded_for(requester, it)).await,
+        };
+        response.map(Response::into_inner)
+    }
+
     /// Whether the request is safe to repeat after a failed leader may have started it.
     pub(crate) fn is_repeatable(&self) -> bool {
         matches!(

@@ -16,7 +16,8 @@ use wire::agentpb::{
     progress::{Kind, Outcome},
 };
 
-use super::{PREFIX_BYTES, calls::Ending, first_message};
+use super::{PREFIX_BYTES, first_message};
+use crate::api::policy::Ending;
 use crate::requests::audited::{Operation, RESULT_MAX};
 
 /// How long a recovery may take to appear in the control log after its caller has left.
