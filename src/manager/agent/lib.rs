@@ -35,6 +35,7 @@ pub mod enrol;
 mod error;
 mod escape;
 mod execute;
+mod forward;
 mod group;
 mod group_membership;
 mod health;

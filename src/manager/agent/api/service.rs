@@ -13,6 +13,7 @@ use super::{audit, keys::KeyRelay, logs::send_log, readers, specs};
 use crate::{
     accounts, backups, clients,
     escape::escape_controls,
+    forward::agent_at,
     group::connection::{self, Target},
     group_membership::{authorize::Caller, succession},
     maintenance::{archives, sampling},
@@ -249,18 +250,13 @@ impl Agent for Service {
         self.router.named(vec![request.node.clone()])?;
         let host = cluster.host.host_of(&request.node, Some(&spec));
         if host != cluster.host.name().unwrap_or_default() && origin == Origin::Operator {
-            let group = cluster
-                .group
-                .as_ref()
-                .ok_or_else(|| Status::internal("an embedded agent cannot reach other hosts"))?;
+            if cluster.group.is_none() {
+                return Err(Status::internal("an embedded agent cannot reach other hosts"));
+            }
             let unknown =
                 || Status::unavailable(format!("the address of the agent on {host} is unknown"));
             let address = cluster.host.address_of(&host, Some(&spec)).ok_or_else(unknown)?;
-            let target = Target { host: &host, address: &address };
-            let mut agent = group
-                .peers
-                .agent(target)
-                .map_err(|error| Status::unavailable(error.to_string()))?;
+            let mut agent = agent_at(cluster, Target { host: &host, address: &address })?;
             let chunks = agent.read_logs(forwarded(request)).await.map_err(|status| {
                 let reason = connection::reason(&status);
                 Status::unavailable(format!("the agent on {host} is unreachable: {reason}"))

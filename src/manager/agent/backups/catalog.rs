@@ -6,7 +6,6 @@ mod remote;
 use std::{sync::Arc, time::Duration};
 
 use backup::{Catalog, ListedLocation};
-use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
@@ -20,10 +19,8 @@ pub use self::remote::AgentFiles;
 use super::{dirs::keyring, zones::are_near};
 use crate::{
     cluster::AgentContext,
-    group::{
-        clocks::Reading,
-        connection::{self, Target},
-    },
+    forward::{Hosts, agent_of, ask_all},
+    group::clocks::Reading,
     progress::forwarded,
 };
 
@@ -223,22 +220,6 @@ pub(super) fn other_hosts(cluster: &AgentContext) -> Vec<String> {
     hosts
 }
 
-/// A client for another host of the cluster.
-pub(super) fn agent_of(cluster: &AgentContext, host: &str) -> Result<AgentClient<Channel>, Status> {
-    let spec = cluster.spec().ok().flatten();
-    let hosts = spec.as_ref().map_or_default(|spec| cluster.hosts(spec));
-    let is_known = cluster.host.name() != Some(host) && hosts.iter().any(|it| it == host);
-    let address = cluster.host.address_of(host, spec.as_deref()).filter(|_| is_known);
-    let (group, address) =
-        cluster.group.as_ref().zip(address).ok_or_else(|| {
-            Status::unavailable(format!("the address of host {host:?} is not known"))
-        })?;
-    group
-        .peers
-        .agent(Target { host, address: &address })
-        .map_err(|error| Status::unavailable(error.to_string()))
-}
-
 struct Answer {
     /// `None` if the host did not answer.
     agent: Option<AgentClient<Channel>>,
@@ -253,29 +234,26 @@ async fn ask(
 ) -> Vec<Answer> {
     // Only the agent that received the request queries the object stores.
     let stores = if stores == StoreListing::Cached { stores } else { StoreListing::Omitted };
-    let answers = hosts.iter().map(|host| async move {
-        ask_one(cluster, host, stores, detail).await.unwrap_or_else(|status| {
-            let problem =
-                format!("cannot list the backups on {host}: {}", connection::reason(&status));
-            let listing = ListBackupsResponse { problems: vec![problem], ..Default::default() };
-            Answer { agent: None, listing }
+    let call = |agent, host| ask_one(cluster, agent, host, stores, detail);
+    let answers = ask_all(cluster, Hosts::Named(hosts), None, call).await;
+    let answers = answers.into_iter().map(|(host, answer)| {
+        answer.unwrap_or_else(|reason| {
+            let problems = vec![format!("cannot list the backups on {host}: {reason}")];
+            Answer { agent: None, listing: ListBackupsResponse { problems, ..Default::default() } }
         })
     });
-    join_all(answers).await
+    answers.collect()
 }
 
 async fn ask_one(
     cluster: &AgentContext,
-    host: &str,
+    mut agent: AgentClient<Channel>,
+    host: String,
     stores: StoreListing,
     detail: Detail,
 ) -> Result<Answer, Status> {
-    let mut agent = agent_of(cluster, host)?;
-    let request = ListBackupsRequest {
-        host: Some(host.to_owned()),
-        stores: stores.into(),
-        directories: None,
-    };
+    let request =
+        ListBackupsRequest { host: Some(host.clone()), stores: stores.into(), directories: None };
     let clock = &cluster.host.settings.clock;
     let (requested_ms, started) = (cluster.now_ms(), clock.now());
     let late = |_elapsed| Status::deadline_exceeded(format!("no answer within {LIST_MAX:?}"));
@@ -286,6 +264,6 @@ async fn ask_one(
     let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
     let took = clock.now().saturating_duration_since(started);
     let reading = Reading { requested_ms, took, received_ms, answered_ms };
-    cluster.clocks.note(host, clock.now(), reading.ahead_ms());
+    cluster.clocks.note(&host, clock.now(), reading.ahead_ms());
     Ok(Answer { agent: Some(agent), listing })
 }

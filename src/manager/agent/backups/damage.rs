@@ -4,12 +4,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backup::{Catalog, Directory, FileId, ListedDirectory, ListedLocation};
 use control::Entry;
-use futures::future::join_all;
-use tokio::time::timeout;
 use wire::agentpb::{CheckBackupsRequest, Suspects};
 
 use super::{catalog, dirs::BackupDirs, error::BackupError, remote};
-use crate::{cluster::AgentContext, progress::forwarded};
+use crate::{
+    cluster::AgentContext,
+    forward::{Hosts, ask_all},
+    progress::forwarded,
+};
 
 /// The longest wait for another host to read its suspect files.
 const OTHER_HOST_MAX: Duration = Duration::from_secs(60);
@@ -125,10 +127,10 @@ pub(super) async fn examine(
     let request = CheckBackupsRequest { id: String::new(), suspects };
     let hosts = if asks_others { catalog::other_hosts(cluster) } else { Vec::new() };
     // A host that misses this finds the damage in its daily reads.
-    join_all(hosts.iter().map(|host| async {
-        let mut agent = catalog::agent_of(cluster, host).ok()?;
-        timeout(OTHER_HOST_MAX, agent.check_backups(forwarded(request.clone()))).await.ok()
-    }))
+    ask_all(cluster, Hosts::Named(&hosts), Some(OTHER_HOST_MAX), |mut agent, _| {
+        let request = forwarded(request.clone());
+        async move { agent.check_backups(request).await }
+    })
     .await;
     errors
 }

@@ -7,12 +7,13 @@ use wire::agentpb::{
 };
 
 use super::{
-    catalog::{agent_of, other_hosts},
+    catalog::other_hosts,
     error::{BackupError, Failure},
     take::BackupKind,
 };
 use crate::{
     cluster::AgentContext,
+    forward::agent_of,
     group::connection,
     progress::{ProgressSender, forwarded},
 };

@@ -4,8 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use backup::{BackupId, Catalog, Directory, FileId, ListedLocation};
-
-use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
 use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing};
@@ -22,7 +20,7 @@ use super::{
 };
 use crate::{
     cluster::AgentContext,
-    group::connection,
+    forward::{Hosts, ask_all},
     progress::{ProgressSender, ProgressStream, forwarded, in_task},
 };
 
@@ -151,26 +149,20 @@ fn later_deltas(source: &ListedLocation, id: BackupId) -> impl Iterator<Item = F
 
 /// A host that does not answer is a note, not an error: the verification is about the copies that a restore could use now.
 async fn check_everywhere(dirs: &BackupDirs, id: BackupId) -> Vec<CheckBackupsResponse> {
-    let cluster = &dirs.cluster;
-    let others = catalog::other_hosts(cluster).into_iter().map(|host| async move {
-        let checked = async {
-            let mut agent = catalog::agent_of(cluster, &host)?;
-            let request = forwarded(CheckBackupsRequest { id: id.to_string(), suspects: None });
-            let answer = timeout(CHECK_MAX, agent.check_backups(request)).await;
-            answer.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))?
-        };
-        checked.await.map_or_else(
-            |status| {
-                let reason = connection::reason(&status);
-                let note = format!("warning: the copies on {host} were not checked: {reason}");
-                CheckBackupsResponse { notes: vec![note], errors: Vec::new() }
-            },
-            tonic::Response::into_inner,
-        )
+    let hosts = catalog::other_hosts(&dirs.cluster);
+    let others = ask_all(&dirs.cluster, Hosts::Named(&hosts), None, |mut agent, _| async move {
+        let request = forwarded(CheckBackupsRequest { id: id.to_string(), suspects: None });
+        let answer = timeout(CHECK_MAX, agent.check_backups(request)).await;
+        Ok(answer.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))??.into_inner())
     });
-    let (own, mut all) = tokio::join!(check_here(dirs, id), join_all(others));
-    all.insert(0, own);
-    all
+    let (own, others) = tokio::join!(check_here(dirs, id), others);
+    let others = others.into_iter().map(|(host, answer)| {
+        answer.unwrap_or_else(|reason| CheckBackupsResponse {
+            notes: vec![format!("warning: the copies on {host} were not checked: {reason}")],
+            errors: Vec::new(),
+        })
+    });
+    std::iter::once(own).chain(others).collect()
 }
 
 /// Answers `CheckBackups`.

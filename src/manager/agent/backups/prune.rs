@@ -4,7 +4,6 @@ use std::{io, sync::Arc};
 
 use backup::{Backup, Directory, Evaluated, FileId, Verified};
 use control::BackupRecord;
-use futures::future::join_all;
 use spec::BackupSpec;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -19,7 +18,7 @@ use super::{
 use crate::{
     admission::Operation,
     cluster::{AgentContext, lane::LaneWork},
-    group::connection,
+    forward::{Hosts, ask_all},
     progress::forwarded,
 };
 
@@ -118,14 +117,13 @@ pub(crate) async fn prune_on_request(
         Status::failed_precondition(format!("cannot prune the backups now: {why}"))
     })?;
     let hosts = if asks_others { catalog::other_hosts(&cluster) } else { Vec::new() };
-    let others = hosts.iter().map(|host| async {
-        let mut agent = catalog::agent_of(&cluster, host)?;
-        Ok::<_, Status>(agent.prune_backups(forwarded(PruneBackupsRequest {})).await?.into_inner())
+    let others = ask_all(&cluster, Hosts::Named(&hosts), None, |mut agent, _| async move {
+        Ok(agent.prune_backups(forwarded(PruneBackupsRequest {})).await?.into_inner())
     });
     // A caller that disconnects must not release the lock while files are being deleted.
     let (shared, (sender, own)) = (cluster.clone(), oneshot::channel());
     host::spawn(async move { drop(sender.send(Box::pin(prune_here(&shared)).await)) });
-    let (own, others) = tokio::join!(own, join_all(others));
+    let (own, others) = tokio::join!(own, others);
     let mut report = match own.map_err(|error| Status::internal(error.to_string()))? {
         Err(status) if hosts.is_empty() => return Err(status),
         own => own.unwrap_or_else(|status| PruneBackupsResponse {
@@ -133,7 +131,7 @@ pub(crate) async fn prune_on_request(
             ..Default::default()
         }),
     };
-    for (host, answer) in hosts.iter().zip(others) {
+    for (host, answer) in others {
         match answer {
             Ok(other) => {
                 report.lines.extend(other.lines);
@@ -141,9 +139,7 @@ pub(crate) async fn prune_on_request(
                 report.errors.extend(other.errors);
                 report.covers_stores |= other.covers_stores;
             }
-            Err(status) => report
-                .warnings
-                .push(format!("host {host} was not pruned: {}", connection::reason(&status))),
+            Err(reason) => report.warnings.push(format!("host {host} was not pruned: {reason}")),
         }
     }
     Ok(report)

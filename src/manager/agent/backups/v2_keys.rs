@@ -15,13 +15,14 @@ use tonic::{Status, transport::Channel};
 use wire::agentpb::{V2KeysChunk, V2KeysRequest, agent_client::AgentClient};
 
 use super::{
-    catalog::agent_of,
     dirs::BackupDirs,
     error::{BackupError, Failure, Transient},
     notes::v2_warning,
     sources::sources,
 };
-use crate::{cluster::AgentContext, group::connection, hosts, progress::forwarded};
+use crate::{
+    cluster::AgentContext, forward::agent_of, group::connection, hosts, progress::forwarded,
+};
 
 /// The timeout for one member. Its log may hold gigabytes.
 const READ_MAX: Duration = Duration::from_secs(5 * 60);

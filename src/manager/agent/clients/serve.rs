@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     cluster::AgentContext,
+    forward,
     group::connection::{self, Target},
     progress::{Origin, forwarded, precondition},
 };
@@ -65,18 +66,13 @@ async fn ask(
     spec: &ClusterSpec,
     host: &str,
 ) -> Result<HostClients, Status> {
-    let Some(group) = cluster.group.as_ref().filter(|group| group.file.host != host) else {
+    if cluster.group.as_ref().is_none_or(|group| group.file.host == host) {
         return local::collect(cluster).await.map_err(|it| internal(&it));
-    };
+    }
     let address = cluster.host.address_of(host, Some(spec));
     let address = address.ok_or_else(|| Status::not_found("its address is unknown"))?;
-    let agent = group.peers.agent(Target { host, address: &address });
-    let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
-    let call = agent.clients(forwarded(ClientsRequest {}));
-    let Ok(response) = tokio::time::timeout(ANSWER_MAX, call).await else {
-        let text = format!("no response within {} s", ANSWER_MAX.as_secs());
-        return Err(Status::deadline_exceeded(text));
-    };
+    let mut agent = forward::agent_at(cluster, Target { host, address: &address })?;
+    let response = forward::within(ANSWER_MAX, agent.clients(forwarded(ClientsRequest {}))).await;
     serde_json::from_str(&response?.into_inner().json).map_err(|it| internal(&it))
 }
 

@@ -13,6 +13,7 @@ use super::{Check, Finding, Subject, collect, examine, hashes, metrics::Metrics,
 use crate::{
     backups::kit::check_stores,
     cluster::AgentContext,
+    forward::agent_at,
     group::connection::{self, Target},
     progress::{forwarded, precondition},
 };
@@ -118,11 +119,10 @@ async fn forward(
 ) -> Result<DiagnoseResponse, Status> {
     let host = request.host.clone();
     let address = spec.and_then(|spec| cluster.host.address_of(&host, Some(spec)));
-    let (Some(group), Some(address)) = (&cluster.group, address) else {
+    let Some(address) = address.filter(|_| cluster.group.is_some()) else {
         return Err(Status::not_found(format!("{host} is not a host of this agent's cluster")));
     };
-    let agent = group.peers.agent(Target { host: &host, address: &address });
-    let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut agent = agent_at(cluster, Target { host: &host, address: &address })?;
     match agent.diagnose(forwarded(request)).await {
         Ok(answer) => Ok(answer.into_inner()),
         Err(status) => Err(Status::unavailable(connection::reason(&status))),

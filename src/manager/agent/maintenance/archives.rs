@@ -11,13 +11,11 @@ use std::{
 use host::archives::{self, Archive};
 use spec::ClusterSpec;
 use tonic::{Request, Status};
-use wire::agentpb::{
-    ArchivesRequest, ArchivesResponse, PurgeArchiveRequest, UnreachableHost,
-    agent_client::AgentClient,
-};
+use wire::agentpb::{ArchivesRequest, ArchivesResponse, PurgeArchiveRequest, UnreachableHost};
 
 use crate::{
     cluster::AgentContext,
+    forward::{self, Hosts, ask_all},
     group::connection::{self, Target},
     progress::{forwarded, precondition},
 };
@@ -50,21 +48,20 @@ pub(crate) async fn list(
         }
     }
     if !is_forwarded {
-        let others = cluster.control.state().group.agents.clone();
-        let others = others.into_values().filter(|agent| agent.host != own);
-        let requests = others.map(|agent| {
-            let request = request.clone();
+        let answers = ask_all(cluster, Hosts::Group, None, |mut agent, _| {
+            let request = limited(forwarded(request.clone()), LIST_MAX);
             async move {
-                let reported = there(cluster, Target::of_record(&agent), request).await;
-                (agent.host, reported)
+                forward::parse::<Vec<Archive>>(&agent.archives(request).await?.into_inner().json)
             }
         });
-        for (host, reported) in futures::future::join_all(requests).await {
-            match reported {
-                Ok(archives) => found.extend(archives),
-                Err(status) => {
-                    unreachable.push(UnreachableHost { host, reason: connection::reason(&status) });
+        for (host, answer) in answers.await {
+            match answer {
+                Ok(archives) => {
+                    found.extend(
+                        archives.into_iter().map(|it| Archive { host: host.clone(), ..it }),
+                    );
                 }
+                Err(reason) => unreachable.push(UnreachableHost { host, reason }),
             }
         }
     }
@@ -90,7 +87,7 @@ pub(crate) async fn purge(
         let state = cluster.control.state();
         let unknown = || Status::not_found(format!("there is no agent on host {:?}", request.host));
         let (_, agent) = state.group.of_host(&request.host).ok_or_else(unknown)?;
-        let mut agent = dial(cluster, Target::of_record(agent))?;
+        let mut agent = forward::agent_at(cluster, Target::of_record(agent))?;
         let call = agent.purge_archive(limited(forwarded(request), PURGE_MAX));
         return call.await.map(drop);
     }
@@ -161,32 +158,6 @@ fn dirs(
     }
     dirs.extend(further);
     Ok((dirs, own))
-}
-
-async fn there(
-    cluster: &AgentContext,
-    target: Target<'_>,
-    request: ArchivesRequest,
-) -> Result<Vec<Archive>, Status> {
-    let mut agent = dial(cluster, target)?;
-    let answer = agent.archives(limited(forwarded(request), LIST_MAX)).await?.into_inner();
-    let mut found: Vec<Archive> = serde_json::from_str(&answer.json)
-        .map_err(|error| Status::internal(format!("cannot parse its response: {error}")))?;
-    for archive in &mut found {
-        target.host.clone_into(&mut archive.host);
-    }
-    Ok(found)
-}
-
-fn dial(
-    cluster: &AgentContext,
-    target: Target<'_>,
-) -> Result<AgentClient<tonic::transport::Channel>, Status> {
-    let group = cluster
-        .group
-        .as_ref()
-        .ok_or_else(|| Status::internal("this agent is not in a control group"))?;
-    group.peers.agent(target).map_err(|error| Status::unavailable(error.to_string()))
 }
 
 fn limited<T>(mut request: Request<T>, limit: Duration) -> Request<T> {

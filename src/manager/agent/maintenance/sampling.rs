@@ -11,10 +11,7 @@ use wire::agentpb::{HistoryRequest, HistoryResponse, UnreachableHost};
 use crate::{
     background::{Periodic, Round},
     cluster::AgentContext,
-    group::{
-        AgentGroup,
-        connection::{self, Target},
-    },
+    forward::{self, Hosts, ask_all},
     history::{History, INTERVAL_MS, Sample},
     progress::{Origin, forwarded},
 };
@@ -83,13 +80,11 @@ pub(crate) async fn answer(
     let first_ms = cluster.now_ms().saturating_sub(request.window_ms);
     let mut history = cluster.history.lock().since(first_ms);
     let mut unreachable = Vec::new();
-    if let Some(group) = cluster.group.as_ref().filter(|_| origin == Origin::Operator) {
-        let state = cluster.control.state();
-        let others = state.group.agents.values().filter(|agent| agent.host != group.file.host);
-        let requests = others.map(|agent| async move {
-            (agent.host.clone(), ask(group, Target::of_record(agent), request).await)
+    if cluster.group.is_some() && origin == Origin::Operator {
+        let answers = ask_all(cluster, Hosts::Group, Some(ANSWER_MAX), |mut agent, _| async move {
+            forward::parse::<History>(&agent.history(forwarded(request)).await?.into_inner().json)
         });
-        for (host, answer) in join_all(requests).await {
+        for (host, answer) in answers.await {
             match answer {
                 Ok(theirs) => history.merge(theirs),
                 Err(reason) => unreachable.push(UnreachableHost { host, reason }),
@@ -99,18 +94,4 @@ pub(crate) async fn answer(
     history.compute_lag();
     let json = serde_json::to_string(&history).map_err(|e| Status::internal(e.to_string()))?;
     Ok(HistoryResponse { json, unreachable })
-}
-
-async fn ask(
-    group: &AgentGroup,
-    target: Target<'_>,
-    request: HistoryRequest,
-) -> Result<History, String> {
-    let mut agent = group.peers.agent(target).map_err(|error| error.to_string())?;
-    match tokio::time::timeout(ANSWER_MAX, agent.history(forwarded(request))).await {
-        Ok(Ok(answer)) => serde_json::from_str(&answer.into_inner().json)
-            .map_err(|error| format!("cannot parse its response: {error}")),
-        Ok(Err(status)) => Err(connection::reason(&status)),
-        Err(_) => Err(format!("no response within {} s", ANSWER_MAX.as_secs())),
-    }
 }

@@ -12,6 +12,7 @@ use crate::{
         files::{self, Log},
     },
     cluster::AgentContext,
+    forward::agent_at,
     group::connection::{self, Target},
     progress::forwarded,
     requests::{audited, requester},
@@ -33,11 +34,10 @@ pub(crate) async fn read(cluster: &AgentContext, host: &str) -> Result<AuditResp
         let lines = read.unwrap_or_else(|_| pending(cluster));
         return Ok(AuditResponse { host: own.to_owned(), lines, error, other_hosts });
     }
-    let found = cluster.group.as_ref().zip(others.find(|agent| agent.host == host));
-    let (group, record) =
-        found.ok_or_else(|| Status::not_found(format!("{host} is not in the control group")))?;
-    let agent = group.peers.agent(Target::of_record(record));
-    let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
+    let record = others.find(|agent| agent.host == host).filter(|_| cluster.group.is_some());
+    let record =
+        record.ok_or_else(|| Status::not_found(format!("{host} is not in the control group")))?;
+    let mut agent = agent_at(cluster, Target::of_record(record))?;
     match timeout(READ_MAX, agent.audit(forwarded(AuditRequest::default()))).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(Status::new(status.code(), connection::reason(&status))),
