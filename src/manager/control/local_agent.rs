@@ -80,7 +80,7 @@ impl GroupProposal {
 impl LocalAgent {
     /// Creates a record with a new random member ID.
     #[must_use]
-    pub(crate) fn fresh(lost: bool) -> Self {
+    pub fn fresh(lost: bool) -> Self {
         let member = rand::random_range(1..=u64::MAX);
         Self { version: LOCAL_AGENT_VERSION, member, lost, status: GroupStatus::Unassigned }
     }

@@ -17,7 +17,8 @@ thread_local! {
 
 /// Runs `work`, and passes everything that it starts through this module to `executor`.
 pub fn with_executor<T>(executor: Arc<dyn Executor>, work: impl FnOnce() -> T) -> T {
-    EXECUTOR.set(Some(executor));
+    // A panic leaves its executor behind. Dropping its tasks may start others.
+    drop(EXECUTOR.replace(Some(executor)));
     let result = work();
     EXECUTOR.set(None);
     result
