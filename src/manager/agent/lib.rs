@@ -20,6 +20,7 @@
 mod accounts;
 mod admission;
 mod api;
+pub mod assembly;
 pub mod audit;
 mod background;
 mod backups;
@@ -34,6 +35,7 @@ pub mod enrol;
 mod error;
 mod escape;
 mod execute;
+mod forward;
 mod group;
 mod group_membership;
 mod health;
@@ -56,9 +58,6 @@ mod state_dir;
 mod status;
 mod task_set;
 mod units;
-
-#[cfg(test)]
-mod simulation;
 
 pub use accounts::{
     call::{UserList, UserRow},
