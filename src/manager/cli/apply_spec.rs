@@ -244,7 +244,7 @@ pub(crate) async fn plan_with_hosts(
         return Ok((prepared, None));
     }
     let plan = plan_of(loaded, setup.agent_options, environment).await;
-    // The agents plan for a missing binary only in an upgrade, and older ones never do.
+    // The agents plan for a missing binary only in an upgrade.
     let is_planned = plan.as_ref().is_ok_and(|it| !it.view().missing_binaries.is_empty());
     if prepared.lacks_files() && !is_planned {
         return Ok((prepared, None));

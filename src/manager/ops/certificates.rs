@@ -12,9 +12,7 @@ use pki::{ledger::Ledger, store::AUTHORITY};
 use spec::tls::BUNDLE_FILE;
 use tls::authority;
 use tonic::transport::Channel;
-use wire::agentpb::{
-    CertificatesRequest, CertificatesResponse, HelloRequest, agent_client::AgentClient,
-};
+use wire::agentpb::{CertificatesRequest, CertificatesResponse, agent_client::AgentClient};
 
 use crate::{connect::context, environment::Environment, reporter::Reporter};
 
@@ -34,8 +32,6 @@ pub enum Contact {
 pub enum ExchangeError {
     #[error("no agent answers")]
     NoAnswer,
-    #[error("the agent on {0} is too old; upgrade it")]
-    TooOld(String),
     #[error("the agent does not trust this CA")]
     OtherAuthority,
     #[error("{0}")]
@@ -133,11 +129,6 @@ async fn merge(
     contact: Contact,
 ) -> Result<(), ExchangeError> {
     ledger.merge([], answer.revoked);
-    if answer.issued.is_empty() {
-        let hello = tokio::time::timeout(ANSWER_MAX, agent.hello(HelloRequest {})).await;
-        let hello = hello.ok().and_then(Result::ok).ok_or(ExchangeError::NoAnswer)?;
-        return Err(ExchangeError::TooOld(hello.into_inner().host));
-    }
     let recorded: Vec<IssuedCertificate> = serde_json::from_str(&answer.issued)?;
     let known: BTreeSet<String> = recorded.iter().map(|it| it.serial.clone()).collect();
     ledger.merge(recorded, []);
@@ -146,20 +137,8 @@ async fn merge(
     let is_missing = |it: &&IssuedCertificate| {
         (it.is_tracked(now_ms) || last.contains(it)) && !known.contains(&it.serial)
     };
-    // An older agent rejects a whole batch for one name with an `@`, so those go last.
-    let (plain, newer): (Vec<_>, Vec<_>) = ledger
-        .unrevoked()
-        .filter(is_missing)
-        .partition(|it| base::certificates::is_holder_name(&it.holder));
-    for batch in plain.chunks(BATCH_MAX) {
+    for batch in Vec::from_iter(ledger.unrevoked().filter(is_missing)).chunks(BATCH_MAX) {
         call(agent, batch, contact).await?;
-    }
-    for batch in newer.chunks(BATCH_MAX) {
-        call(agent, batch, contact).await.map_err(|error| {
-            ExchangeError::Refused(format!(
-                "{error}. Only names with `@` are affected; older agents need an upgrade for those"
-            ))
-        })?;
     }
     Ok(())
 }

@@ -4,8 +4,7 @@ use host::{problem::ProblemCode, remote_hosts};
 pub use plan::view;
 use plan::{NoteKind, review::Review};
 use spec::Loaded;
-use tonic::transport::Channel;
-use wire::agentpb::{PlanRequest, PlanResponse, SpecResponse, agent_client::AgentClient};
+use wire::agentpb::{PlanRequest, SpecResponse};
 
 use self::view::{Note, PlanView};
 use crate::{
@@ -69,7 +68,8 @@ pub async fn plan_of(
         connect::require_agent(&loaded.spec, agent_options).await?;
     }
     if let Some(mut agent) = found {
-        let mut plan = Box::pin(ask(&mut agent, loaded)).await?;
+        let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
+        let mut plan = Box::pin(agent.plan(request)).await?.into_inner();
         if loaded.spec.nodes.iter().any(|node| !node.extra_names.is_empty()) {
             let problems = Box::pin(connect::status(&mut agent)).await?.shown_problems();
             let missing =
@@ -97,28 +97,13 @@ pub async fn plan_of(
     })
 }
 
-async fn ask(agent: &mut AgentClient<Channel>, loaded: &Loaded) -> Result<PlanResponse, Failure> {
-    let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
-    let plan = agent.plan(request).await?.into_inner();
-    if PlanView::parse(&plan.json).revision.is_some() {
-        return Ok(plan);
-    }
-    let applied = connect::applied_spec(agent, "").await?.unwrap_or_default();
-    Ok(with_review(plan, &applied, loaded))
-}
-
-/// Adds the changed settings and the risks to a plan that lacks them, as an older agent's does.
-pub fn with_review(mut plan: PlanResponse, applied: &SpecResponse, next: &Loaded) -> PlanResponse {
-    let view = PlanView::parse(&plan.json);
-    if view.revision.is_some() {
-        return plan;
-    }
-    // A reader cannot compare redacted values. The steps show whether they change.
+/// The changed settings and the risks that the two specs alone show, for use when no agent can plan.
+pub fn review_of_specs(applied: &SpecResponse, next: &Loaded) -> PlanView {
+    // A reader cannot compare redacted values.
     let text = spec::redaction::complete(&applied.text, &next.text);
     let current = spec::parse(applied.source.as_ref(), &text).ok();
-    let review = Review::new(applied.revision, current.as_ref(), next, &view, None);
-    plan::compat::add_review(&mut plan.text, &mut plan.json, &review);
-    plan
+    let review = Review::new(applied.revision, current.as_ref(), next, &PlanView::parse(""), None);
+    PlanView::parse(&review.json(&serde_json::Value::Null))
 }
 
 pub fn source(loaded: &Loaded) -> String {

@@ -94,7 +94,6 @@ impl Session<'_> {
             return Ok(Outcome::Done);
         };
         ui.warnings(&edited.warnings);
-        let plan = ops::planning::with_review(plan, &self.base, &edited);
         self.show(&edited, &plan, ui);
         if !plan.refused.is_empty() {
             return Ok(Outcome::Verdict(Verdict::Refused));

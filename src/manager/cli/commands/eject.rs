@@ -110,7 +110,6 @@ pub(crate) async fn run(
     } else if arguments.release && report.has(&ProblemCode::EjectUnfinished) {
         Box::pin(release(&mut agent, &applied, ui)).await?;
     } else {
-        // Older agents would take the request for `adopt --undo`.
         let text = "cannot release the cluster: no agent reports a plain unit. Install the files of `eject --write`, and try again after 10 seconds";
         return Err(Failure::new(REFUSED, text));
     }

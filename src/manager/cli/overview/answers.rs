@@ -16,9 +16,6 @@ use super::{
     text::{counted, elapsed},
 };
 
-/// The last entry version whose agents do not report the restorable revisions.
-const WITHOUT_RESTORABLE: u32 = 11;
-
 /// Writes that have waited this long for a backup are a warning.
 const UNSAVED_MAX_MS: u64 = 5 * 60 * 1000;
 /// The same while the status has warnings, as it does if the recorder is failing.
@@ -214,11 +211,7 @@ pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) 
         return answer(Level::Warning, "ALL DATA", "backups are off");
     };
     let Some(range) = backup.restorable else {
-        let own = report.hosts.iter().find(|it| it.host == report.agent.host);
         return match &backup.id {
-            Some(_) if own.is_some_and(|it| it.entry_version <= WITHOUT_RESTORABLE) => {
-                answer(Level::Unknown, "UNKNOWN", "the agent is too old to report this; upgrade it")
-            }
             Some(_) => answer(Level::Bad, "ALL DATA", "the agent finds no restorable backup"),
             None => answer(Level::Warning, "ALL DATA", "no backup has been taken yet"),
         };

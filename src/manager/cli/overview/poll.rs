@@ -197,7 +197,7 @@ impl Poller {
         }
     }
 
-    /// A failure only makes the rates stale. Older agents keep no history.
+    /// A failure only makes the rates stale.
     async fn poll_history(&self, mut agent: AgentClient<Channel>, has_news: &Notify) -> Infallible {
         let mut unreachable = 0;
         loop {

@@ -124,13 +124,7 @@ fn the_loss_is_measured_against_the_restorable_range() {
     });
     assert!(without_quorum.starts_with("Warning LAST 4s"), "{without_quorum}");
     assert!(loss(|it| it.backup = None).starts_with("Warning ALL DATA"));
-    for (entry_version, label) in [(11, "UNKNOWN"), (12, "ALL DATA")] {
-        let mut report = report();
-        report.backup.as_mut().unwrap().restorable = None;
-        report.agent.host.clone_from(&report.hosts[0].host);
-        report.hosts[0].entry_version = entry_version;
-        assert_eq!(answers::loss(&report, Some(1), NOW_MS).label, label);
-    }
+    assert!(loss(|it| it.backup.as_mut().unwrap().restorable = None).starts_with("Bad ALL DATA"));
     assert_eq!(answers::loss(&report(), Some(2), NOW_MS).label, "NEW WRITES");
     assert_eq!(answers::loss(&report(), Some(1), NOW_MS + 600_000).level, Level::Warning);
 }

@@ -223,8 +223,11 @@ fn consent(
     ui: &mut Ui,
 ) -> Result<bool, Failure> {
     let has_plan = !plan.json.is_empty();
-    let plan = planning::with_review(plan, applied, loaded);
-    let view = PlanView::parse(&plan.json);
+    let view = if has_plan {
+        PlanView::parse(&plan.json)
+    } else {
+        planning::review_of_specs(applied, loaded)
+    };
     let stale = older_base(applied, loaded, view.rolled_back_to, ui).map(|it| undoing(it, applied));
     let risks = if needs_consent(applied, ui) {
         view.risks.into_iter().map(|risk| risk.text).collect()

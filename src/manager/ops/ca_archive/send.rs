@@ -210,10 +210,6 @@ pub(super) async fn fetch(
     let request = StoreCaRequest { wants_stored: true, ..StoreCaRequest::default() };
     let StoreCaResponse { fingerprint, recipients, digest, data: file, bundle, .. } =
         call(agent, request).await?;
-    if file.is_empty() && !digest.is_empty() {
-        let text = "the agent is too old to return the stored CA\nUpgrade the agents with `etcd-manager apply --ssh root`";
-        return Err(SendError::Refused(text.to_owned()));
-    }
     let stored = EncryptedCa { fingerprint, recipients, digest, data: file.to_vec() };
     Ok((Some(stored).filter(|it| !it.data.is_empty()), bundle))
 }

@@ -200,8 +200,7 @@ async fn list(
     let mut agent = agents::connect(&spec, &backup_source.agent_options).await;
     let lineage = match &mut agent {
         Ok(agent) if flushes => {
-            // Flushes the latest writes. Errors are ignored: older agents lack this call, and
-            // readers may not make it.
+            // Flushes the latest writes. Errors are ignored, because readers may not make this call.
             drop(agent.record_deltas(RecordDeltasRequest {}).await);
             connect::lineage(agent).await?
         }

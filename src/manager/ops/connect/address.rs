@@ -153,7 +153,7 @@ pub(super) async fn verified(
 ) -> Result<AgentClient<Channel>, Failure> {
     let cluster = match membership.held {
         Some(held) => held.cluster,
-        // An older agent names its cluster only in its status.
+        // The agent has no spec, or has sent none that this program can read.
         None => status(&mut agent).await?.cluster,
     };
     if cluster.is_empty() || cluster == context.cluster_name() {

@@ -36,8 +36,8 @@ pub(super) async fn supported(
     refusal(&hello.get_ref().host, &hello.get_ref().version).map_or(Ok(agent), Err)
 }
 
-/// Every agent can read a spec of a lower entry version.
-const RECENT_VERSION: u32 = 12;
+/// The entry version of [`OLDEST_RELEASE`]. Every agent can read a spec that needs no later one.
+const OLDEST_ENTRY_VERSION: u32 = 20;
 
 /// Turns an agent's verdict that `spec` is invalid into a refusal that names the agent's host.
 pub async fn explain(
@@ -45,7 +45,7 @@ pub async fn explain(
     spec: &ClusterSpec,
     failure: Failure,
 ) -> Failure {
-    if failure.code != BAD_SPEC || spec.entry_version < RECENT_VERSION {
+    if failure.code != BAD_SPEC || spec.entry_version <= OLDEST_ENTRY_VERSION {
         return failure;
     }
     let Ok(hello) = agent.hello(HelloRequest {}).await else { return failure };

@@ -1,5 +1,5 @@
 //! Remembers the path of the offline key for each context. The paths have their own file, because
-//! older builds reject unknown keys in the contexts file.
+//! 1.3 rejects unknown keys in the contexts file.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
 //! Remembers the user of `--ssh` for each cluster, so that advice can name it. The users have their
-//! own file, because older builds reject unknown keys in the contexts file.
+//! own file, because 1.3 rejects unknown keys in the contexts file.
 
 use std::{fs, path::PathBuf};
 

@@ -69,12 +69,6 @@ impl V2Source {
             let request = VerifyBackupRequest { id: backup.id.to_string() };
             follow(self.0.verify_backup(request).await?.into_inner(), reporter).await?;
         }
-        if !is_pinned(&backup) {
-            reporter.aside(&format!(
-                "warning: the agent is too old to pin backup {0}, so it will be pruned. To keep it, run `etcd-manager backup export --id {0} FILE`",
-                backup.id
-            ));
-        }
         Ok(backup.id)
     }
 }

@@ -2,49 +2,17 @@
 
 use control::recovery::{Phase, Recovery};
 use disk::Disk;
-use spec::{Binary, ClusterSpec};
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{EvidenceRequest, EvidenceResponse, ReportRequest, agent_client::AgentClient};
 
 use super::{RestoreRequest, source::RestoreSource, upload::Link};
-use crate::{
-    connect,
-    outcome::{Failure, NO_QUORUM, REFUSED},
-};
+use crate::outcome::{Failure, NO_QUORUM, REFUSED};
 
-/// The first control entry version whose agents restore stock etcd.
-const STOCK_VERSION: u32 = 14;
 const IN_PROGRESS: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
 
 /// Checks that a new cluster can be formed for the restore.
-pub(super) async fn may_form(
-    agent: &mut AgentClient<Channel>,
-    spec: &ClusterSpec,
-) -> Result<(), Failure> {
-    check_agents(agent, spec).await?;
+pub(super) async fn may_form(agent: &mut AgentClient<Channel>) -> Result<(), Failure> {
     if is_needed(agent).await { Err(Failure::new(REFUSED, IN_PROGRESS)) } else { Ok(()) }
-}
-
-/// Refuses to create a cluster of stock etcd on an agent that would open it to clients while it is
-/// still empty.
-pub(super) async fn check_agents(
-    agent: &mut AgentClient<Channel>,
-    spec: &ClusterSpec,
-) -> Result<(), Failure> {
-    if spec.nodes.iter().all(|node| node.binary == Binary::InTree) {
-        return Ok(());
-    }
-    let status = connect::status(agent).await?;
-    let old = status.hosts.iter().filter(|host| (1..STOCK_VERSION).contains(&host.entry_version));
-    let old: Vec<&str> = old.map(|host| host.host.as_str()).collect();
-    if old.is_empty() {
-        return Ok(());
-    }
-    let text = format!(
-        "nothing was changed: the agent on {} is too old to restore stock etcd; upgrade it first",
-        old.join(", ")
-    );
-    Err(Failure::new(REFUSED, text))
 }
 
 /// Asks the agent whether a restore can start.
@@ -64,12 +32,6 @@ pub(crate) async fn may_begin(
     };
     let found = agent.evidence(request).await?.into_inner();
     let refused = |text: String| Err(Failure::new(REFUSED, format!("nothing was changed: {text}")));
-    if !found.restores {
-        return refused("the agent is too old to restore backups; upgrade it first".to_owned());
-    }
-    if has_v2_keys && !found.has_v2_keys {
-        return refused("the agent is too old to restore API v2 keys; upgrade it first".to_owned());
-    }
     if found.in_progress != 0 {
         let id = found.in_progress;
         return refused(format!(

@@ -20,12 +20,7 @@ use wire::agentpb::{
     progress::Outcome as Verdict,
 };
 
-use super::{
-    access,
-    admission::{Earlier, check_agents},
-    handover::Handover,
-    presence,
-};
+use super::{access, admission::Earlier, handover::Handover, presence};
 use crate::{
     catalog::discover::is_workstation,
     connect::{self, offline, options::AgentOptions},
@@ -175,7 +170,6 @@ impl Destination<'_> {
         agent: &mut AgentClient<Channel>,
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
-        check_agents(agent, &self.loaded.spec).await?;
         let lines = agent.prepare_restore(self.apply_request()).await?.into_inner();
         let formed = reporter.follow_with_message("interrupted", lines, self.output).await;
         // This also fails if the agents have finished an earlier restore in the meantime.
@@ -319,7 +313,7 @@ impl Destination<'_> {
                 Box::pin(self.replay(agent, id, reporter)).await
             }
         };
-        // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
+        // The restore clears the alarms, but a client's write may have raised one again.
         if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
             && let Ok(status) = connect::status(agent).await
             && status.members.iter().any(|member| host::reports_full_quota(&member.errors))

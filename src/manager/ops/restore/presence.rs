@@ -7,7 +7,7 @@ use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient, progress::Outcome};
 
 const INTERVAL: Duration = Duration::from_millis(400);
-/// The pause after a refusal. An older agent knows no recovery with this number, and logs that.
+/// The pause after a refusal.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) async fn report(agent: &mut AgentClient<Channel>, id: u64) -> Infallible {

@@ -133,7 +133,7 @@ impl<'a> Job<'a> {
     ) -> Result<Option<EvidenceResponse>, Failure> {
         let (Some(Link { agent, .. }), arguments) = (link, self.arguments) else { return Ok(None) };
         if self.is_new {
-            return may_form(agent, self.spec).await.map(|()| None);
+            return may_form(agent).await.map(|()| None);
         }
         let found = may_begin(agent, bytes, self.v2(source).is_some(), Some(arguments)).await?;
         let is_latest = arguments.selector.is_latest() && arguments.source.from.is_none();

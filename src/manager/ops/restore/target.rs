@@ -219,7 +219,7 @@ impl<'a> Target<'a> {
             self.destination.check_v2_keys().await?;
         }
         let mut agent = connect::require_agent(job.spec, self.destination.agent_options).await?;
-        may_form(&mut agent, job.spec).await?;
+        may_form(&mut agent).await?;
         upload::clear(&mut agent, None).await?;
         // A packaged agent may be unable to read the operator's files, even on this machine.
         Link::new(agent, |_| true).await

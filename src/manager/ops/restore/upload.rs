@@ -118,9 +118,7 @@ pub(super) async fn clear(
 /// Checks that the agent accepts an upload of this size.
 pub(crate) async fn check(agent: &mut AgentClient<Channel>, bytes: u64) -> Result<(), Failure> {
     let empty = StageSnapshotRequest { total_bytes: bytes, ..StageSnapshotRequest::default() };
-    agent.stage_snapshot(empty).await.map_err(refused)?;
-    // Older agents have created an empty file.
-    clear(agent, None).await
+    agent.stage_snapshot(empty).await.map(drop).map_err(refused)
 }
 
 fn refused(status: Status) -> Failure {

@@ -307,10 +307,6 @@ fn about(member: &Adoptee) -> String {
     if let Some(warning) = &found.package_warning {
         text.push_str(&format!("\n    warning: {warning}"));
     }
-    let is_unit = |file: &PathBuf| file.extension().is_some_and(|it| it == "service");
-    if found.unit_settings.is_none() && found.starters.iter().any(is_unit) {
-        text.push_str("\n    warning: this host's agent is older and drops all settings of the unit and its drop-ins; upgrade it first to keep them");
-    }
     if let Some(url) = FoundNode::wildcard_in(&node.urls("advertise-client-urls")) {
         text.push_str(&format!(
             "\n    it advertises {url} (--advertise-client-urls); from its next restart, it advertises the spec's address instead"

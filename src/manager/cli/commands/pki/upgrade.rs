@@ -10,7 +10,7 @@ use ops::{
         options::{AgentOptions, TlsOptions},
     },
     environment::Environment,
-    outcome::{BAD_SPEC, Failure, OK, Outcome, REFUSED},
+    outcome::{Failure, OK, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
 use pki::{
@@ -106,21 +106,7 @@ async fn check(agents: &Agents, desired: &Loaded) -> Result<(), Failure> {
                 "the cluster is paused; nothing was changed. Run `etcd-manager resume` first";
             return Err(Failure::new(REFUSED, text));
         }
-        let plan = match agent.plan(request.clone()).await {
-            Ok(plan) => plan.into_inner(),
-            Err(status) => {
-                let failure = Failure::from(status);
-                if failure.code != BAD_SPEC {
-                    return Err(failure);
-                }
-                // The agent's message would quote a line that the operator has not written.
-                let text = format!(
-                    "the agent on {host} is too old; nothing was changed. Upgrade all agents first \
-                     (docs/handbook/upgrades.md)"
-                );
-                return Err(Failure::new(REFUSED, text));
-            }
-        };
+        let plan = agent.plan(request.clone()).await?.into_inner();
         if !plan.refused.is_empty() {
             let text = format!("{}\nnothing was changed", plan.text.trim_end());
             return Err(Failure::new(REFUSED, text));

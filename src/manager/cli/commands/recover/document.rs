@@ -15,7 +15,7 @@ pub(crate) enum AcceptedLoss {
     Any,
 }
 
-/// The document of `recover --dry-run --output json` (docs/operations/recovery.md). Older agents omit some fields.
+/// The document of `recover --dry-run --output json` (docs/operations/recovery.md).
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Plan {
@@ -139,7 +139,7 @@ impl Plan {
                 "{blockers}. See \"Objections\" in docs/operations/recovery.md for remedies"
             ));
         }
-        // Only a recovery that reads backups can raise an objection. Older agents do neither.
+        // Only a recovery that reads backups can raise an objection.
         let reads_backups = self.seed.is_some()
             && self.sources_unused.is_none()
             && !(self.sources.is_empty() && self.unread_sources.is_empty());

@@ -136,7 +136,7 @@ fn cell(frame_data: FrameData<'_>, member: &MemberReport, column: Column) -> Lin
         Column::Requests => plain(rates.and_then(|it| it.requests_per_s).map(rate)),
         Column::Trend => rates.map(|it| trend(&it.recent_requests, theme)),
         Column::Sync => {
-            // The status has whole milliseconds, but is also available from older agents.
+            // The status has whole milliseconds, but is available before the first rates.
             let coarse = || member.fsync_ms.map(|ms| format!("{ms}ms"));
             plain(rates.map_or_else(coarse, |it| it.fsync_ms.map(latency)))
         }

@@ -53,7 +53,7 @@ pub(super) struct Programs {
     pub(super) glibc: Option<Glibc>,
     pub(super) manager: Program,
     pub(super) node: Program,
-    /// Hosts work without it, and older builds have none.
+    /// Hosts work without it.
     pub(super) etcdctl: Option<Program>,
 }
 
