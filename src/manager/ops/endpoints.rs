@@ -2,6 +2,7 @@
 
 mod agreement;
 pub(crate) mod answer;
+pub(crate) mod members;
 pub(crate) mod reader;
 pub(crate) mod v2_listing;
 pub(crate) mod view;

@@ -39,8 +39,9 @@ pub(super) async fn compare(
             next = keys.next_key()?;
         }
         let end = next.as_ref().map_or_else(|| UNBOUNDED.to_vec(), |next| next.key.clone());
-        let compared =
-            source.read(async |member| compare_range(member, &start, &end, &batch, revision).await);
+        let compared = source
+            .members
+            .read(async |member| compare_range(member, &start, &end, &batch, revision).await);
         compared.await.map_err(|error| if_compacted(error, revision))?;
         count += batch.len() as u64;
         reporter.update(&|| format!("{count} keys"));
@@ -49,7 +50,8 @@ pub(super) async fn compare(
         }
         start = end;
     }
-    let total = source.read(async |member| Ok(member.count_keys(revision.into()).await?)).await;
+    let total =
+        source.members.read(async |member| Ok(member.count_keys(revision.into()).await?)).await;
     let total = total.map_err(|error| if_compacted(error, revision))?;
     if total != count {
         let what = format!("it has {count} keys, and the source has {total}");

@@ -2,11 +2,10 @@
 
 use std::io;
 
-use base::ClusterId;
 use client::{Advice, ClientError, Rejection};
 
 use crate::{
-    endpoints::OptionNames,
+    endpoints::{OptionNames, members::OtherCluster},
     outcome::{FAILED, Failure, REFUSED, USAGE},
 };
 
@@ -17,9 +16,9 @@ pub(super) enum MigrateError {
     #[error("cannot read from the source: {call} at {endpoint}: {reason}")]
     Stream { call: &'static str, endpoint: String, reason: String },
     #[error(
-        "{endpoint} belongs to cluster {found}, but this migration copies cluster {expected}. Correct --from. To migrate the other cluster, start again with a new --work-dir"
+        "{} belongs to cluster {}, but this migration copies cluster {}. Correct --from. To migrate the other cluster, start again with a new --work-dir", .0.endpoint, .0.found, .0.expected
     )]
-    OtherCluster { endpoint: String, found: ClusterId, expected: ClusterId },
+    OtherCluster(#[from] OtherCluster),
     #[error(
         "the source is not the cluster that was copied: {0}. It may have been restored or created again. To migrate its present data, start again with a new --work-dir"
     )]
@@ -66,7 +65,7 @@ impl From<MigrateError> for Failure {
     fn from(error: MigrateError) -> Self {
         let (code, advice) = match &error {
             MigrateError::Command(failure) => (failure.code, ""),
-            MigrateError::OtherCluster { .. } | MigrateError::OtherHistory(_) => (REFUSED, ""),
+            MigrateError::OtherCluster(_) | MigrateError::OtherHistory(_) => (REFUSED, ""),
             MigrateError::Client(ClientError::Endpoint { .. }) => (USAGE, ""),
             MigrateError::Stale(_) | MigrateError::Compacted(_) => (
                 FAILED,

@@ -32,7 +32,11 @@ pub(super) async fn check(
         };
         let line = content.strip_suffix('\n').unwrap_or(&content);
         let password = line.strip_suffix('\r').unwrap_or(line);
-        if source.read(async |member| Ok(member.accepts_login(user, password).await?)).await? {
+        if source
+            .members
+            .read(async |member| Ok(member.accepts_login(user, password).await?))
+            .await?
+        {
             return Ok(());
         }
         return Err(refusal(&format!(
@@ -62,7 +66,7 @@ async fn require_root(
     source: &mut SourceCluster,
 ) -> Result<(), MigrateError> {
     let roles = if users.iter().any(|it| it == user) {
-        Some(source.read(async |member| Ok(member.roles_of(user).await?)).await?)
+        Some(source.members.read(async |member| Ok(member.roles_of(user).await?)).await?)
     } else {
         None
     };

@@ -17,7 +17,7 @@ use super::{
     source::{self, SourceCluster},
     workspace::{MigrationState, Opening, Workspace},
 };
-use crate::reporter::Reporter;
+use crate::{endpoints::members::check_cluster, reporter::Reporter};
 
 /// How often in a row a compaction or a damaged file may restart the work.
 const ATTEMPTS_MAX: u32 = 5;
@@ -221,8 +221,10 @@ impl Session {
     ) -> Result<(), MigrateError> {
         reporter.step("copying a snapshot of the source".to_owned());
         let (workspace, cluster) = (&self.workspace, self.source.cluster());
-        let received =
-            self.source.read(async |member| receive(member, cluster, workspace, reporter).await);
+        let received = self
+            .source
+            .members
+            .read(async |member| receive(member, cluster, workspace, reporter).await);
         let bytes = received.await?;
         let base = self.workspace.run(Workspace::finish).await.map_err(stale_if_damaged)?;
         self.state.access = Some(access);
@@ -262,7 +264,7 @@ impl Session {
                 return Err(error);
             }
             reporter.aside(&format!("warning: {error}; reconnecting"));
-            self.source.fail_over(error).await?;
+            self.source.members.fail_over(error).await?;
         }
         Ok(())
     }
@@ -322,7 +324,7 @@ impl Session {
             return Err(broken("watch", member, &response.cancel_reason));
         }
         if let Some(header) = &response.header {
-            source::check_cluster(member, header, self.source.cluster())?;
+            check_cluster(member, header, self.source.cluster())?;
         }
         let at_ms = base::unix_ms(self.clock.wall());
         self.backlog.add(response.events, response.fragment, at_ms).map_err(|error| match error {

@@ -1,5 +1,4 @@
-//! The connection to the source. It makes only calls that read, checks each member's cluster ID before using it, and moves to the next
-//! member after a transient error.
+//! The connection to the source. It makes only calls that read.
 
 use std::{io, time::Duration};
 
@@ -8,7 +7,7 @@ use client::{Client, ClientError, HEALTH_KEY};
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use sha2::{Digest, Sha256};
 use tls::ClientTls;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use wire::{
     etcdserverpb::{RangeRequest, ResponseHeader},
     leasepb::Lease,
@@ -19,25 +18,42 @@ use super::{
     activity::{self, Access, AccessVersion, Activity, Observation},
     error::MigrateError,
 };
-use crate::{endpoints::Endpoints, reporter::Reporter};
+use crate::{
+    endpoints::{
+        Endpoints,
+        members::{MemberClient, Members, check_cluster},
+    },
+    reporter::Reporter,
+};
 
-/// Transient errors are retried for this long, which covers an election or a restart.
-const RETRY_MAX: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The timeout of a read that only shows whether a member serves.
 const PROBE_MAX: Duration = Duration::from_secs(8);
 const CONCURRENT_READS: usize = 32;
 const AUTH_REVISION_METRIC: &str = "etcd_debugging_auth_revision ";
 
 pub(super) struct SourceCluster {
-    /// The first is in use.
-    members: Vec<Client>,
+    pub(super) members: Members<Client>,
     page_tls: Option<ClientTls>,
-    cluster: ClusterId,
-    /// Whether the member in use has shown the right cluster ID.
-    is_identified: bool,
-    /// The time of the first error since the last success.
-    failing_since: Option<Instant>,
+}
+
+impl MemberClient for Client {
+    type Error = MigrateError;
+    const RETRY_MAX: Duration = Duration::from_secs(60);
+
+    fn endpoint(&self) -> String {
+        url(self)
+    }
+
+    async fn header(&self) -> Result<ResponseHeader, ClientError> {
+        let response = self.with_request_timeout(PROBE_MAX).get(HEALTH_KEY).await?;
+        let missing =
+            || ClientError::Malformed { call: "range", endpoint: url(self), field: "header" };
+        response.header.ok_or_else(missing)
+    }
+
+    fn is_transient(error: &MigrateError) -> bool {
+        error.is_transient()
+    }
 }
 
 impl SourceCluster {
@@ -48,7 +64,7 @@ impl SourceCluster {
         reporter: &mut dyn Reporter,
     ) -> Result<Self, MigrateError> {
         let Endpoints { clients, page_tls, .. } = endpoints;
-        let headers = join_all(clients.iter().map(header)).await;
+        let headers = join_all(clients.iter().map(MemberClient::header)).await;
         let (mut members, mut failed, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         for (member, header) in clients.into_iter().zip(headers) {
             match header {
@@ -72,68 +88,30 @@ impl SourceCluster {
             reporter.aside(&format!("warning: {error}"));
         }
         members.extend(failed);
-        Ok(Self { members, page_tls, cluster, is_identified: true, failing_since: None })
+        Ok(Self { members: Members::new(cluster, members), page_tls })
     }
 
     pub(super) const fn cluster(&self) -> ClusterId {
-        self.cluster
-    }
-
-    pub(super) const fn url_count(&self) -> usize {
-        self.members.len()
-    }
-
-    /// Moves to the next member. Returns the error if a retry is pointless or retries have lasted too long.
-    pub(super) async fn fail_over(&mut self, error: MigrateError) -> Result<(), MigrateError> {
-        if !error.is_transient()
-            || self.failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_MAX
-        {
-            return Err(error);
-        }
-        self.members.rotate_left(1);
-        self.is_identified = false;
-        sleep(RETRY_PAUSE).await;
-        Ok(())
-    }
-
-    /// Makes a call with retries.
-    pub(super) async fn read<T>(
-        &mut self,
-        mut call: impl AsyncFnMut(&Client) -> Result<T, MigrateError>,
-    ) -> Result<T, MigrateError> {
-        loop {
-            let member = self.members[0].clone();
-            let identified =
-                if self.is_identified { Ok(0) } else { revision(&member, self.cluster).await };
-            let result = match identified {
-                Ok(_) => Box::pin(call(&member)).await,
-                Err(error) => Err(error),
-            };
-            match result {
-                Ok(value) => {
-                    (self.is_identified, self.failing_since) = (true, None);
-                    return Ok(value);
-                }
-                Err(error) => self.fail_over(error).await?,
-            }
-        }
+        self.members.cluster
     }
 
     /// The current revision, and the member that reported it.
     pub(super) async fn current(&mut self) -> Result<(i64, Client), MigrateError> {
-        let cluster = self.cluster;
-        self.read(async |member| Ok((revision(member, cluster).await?, member.clone()))).await
+        let cluster = self.members.cluster;
+        self.members
+            .read(async |member| Ok((revision(member, cluster).await?, member.clone())))
+            .await
     }
 
     /// Reads an HTTP page from the member in use.
     pub(super) async fn page(&self, path: &str) -> io::Result<(u16, String)> {
-        client::page(&url(&self.members[0]), path, self.page_tls.as_ref()).await
+        client::page(&url(&self.members.all()[0]), path, self.page_tls.as_ref()).await
     }
 
     /// All leases with their granted TTLs, ordered by ID.
     pub(super) async fn leases(&mut self) -> Result<Vec<Lease>, MigrateError> {
-        let cluster = self.cluster;
-        let found = self.read(async |member| {
+        let cluster = self.members.cluster;
+        let found = self.members.read(async |member| {
             // A member lists leases from its own state, which this read brings up to date.
             revision(member, cluster).await?;
             let lookups = stream::iter(member.leases().await?).map(|id| async move {
@@ -150,13 +128,13 @@ impl SourceCluster {
     }
 
     pub(super) async fn access(&mut self) -> Result<Access, MigrateError> {
-        let (cluster, tls) = (self.cluster, self.page_tls.clone());
-        self.read(async |member| access(member, cluster, tls.as_ref()).await).await
+        let (cluster, tls) = (self.members.cluster, self.page_tls.clone());
+        self.members.read(async |member| access(member, cluster, tls.as_ref()).await).await
     }
 
     pub(super) async fn observe(&mut self) -> Result<Observation, MigrateError> {
-        let (cluster, tls) = (self.cluster, self.page_tls.clone());
-        let observed = self.read(async |member| {
+        let (cluster, tls) = (self.members.cluster, self.page_tls.clone());
+        let observed = self.members.read(async |member| {
             let access = access(member, cluster, tls.as_ref()).await?;
             loop {
                 // A lease that ends between these reads would look like a deletion by a client.
@@ -182,7 +160,7 @@ impl SourceCluster {
     ) -> Result<(Observation, Activity), MigrateError> {
         let after = self.observe().await?;
         let has_writes = after.revision > before.revision
-            && Box::pin(only_expiries(&self.members[0], before, &after)).await != Some(true);
+            && Box::pin(only_expiries(&self.members.all()[0], before, &after)).await != Some(true);
         let activity = activity::between(before, &after, has_writes);
         Ok((after, activity))
     }
@@ -192,31 +170,11 @@ pub(super) fn url(member: &Client) -> String {
     member.endpoints().collect()
 }
 
-/// The header of a linearizable read.
-async fn header(member: &Client) -> Result<ResponseHeader, ClientError> {
-    let response = member.with_request_timeout(PROBE_MAX).get(HEALTH_KEY).await?;
-    let missing =
-        || ClientError::Malformed { call: "range", endpoint: url(member), field: "header" };
-    response.header.ok_or_else(missing)
-}
-
 /// The cluster's current revision. Afterwards, this member has applied all earlier changes.
 pub(super) async fn revision(member: &Client, cluster: ClusterId) -> Result<i64, MigrateError> {
-    let header = header(member).await?;
+    let header = member.header().await?;
     check_cluster(member, &header, cluster)?;
     Ok(header.revision)
-}
-
-pub(super) fn check_cluster(
-    member: &Client,
-    header: &ResponseHeader,
-    expected: ClusterId,
-) -> Result<(), MigrateError> {
-    let found = ClusterId::new(header.cluster_id);
-    if found == expected {
-        return Ok(());
-    }
-    Err(MigrateError::OtherCluster { endpoint: url(member), found, expected })
 }
 
 /// etcd 3.5 and later report the auth revision in their API, and most releases of 3.4 in their metrics.

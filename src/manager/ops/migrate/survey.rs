@@ -63,12 +63,13 @@ impl Survey {
         options: &V2Options,
         environment: &Environment,
     ) -> Result<Self, MigrateError> {
-        let status = source.read(async |member| Ok(member.status().await?)).await?;
-        let members = source.read(async |member| Ok(member.member_list(false).await?)).await?;
-        let alarms = source.read(async |member| Ok(member.alarms().await?)).await?;
+        let status = source.members.read(async |member| Ok(member.status().await?)).await?;
+        let members =
+            source.members.read(async |member| Ok(member.member_list(false).await?)).await?;
+        let alarms = source.members.read(async |member| Ok(member.alarms().await?)).await?;
         let access = source.access().await?;
         // Like a snapshot, this call needs the role `root`.
-        let users = source.read(async |member| Ok(member.user_names().await?)).await?;
+        let users = source.members.read(async |member| Ok(member.user_names().await?)).await?;
         let v2 = Box::pin(options.read(source, environment)).await?;
         let v2_omission = Box::pin(options.omission(v2.as_ref(), &status.version, source)).await;
         let v2_content = v2.as_ref().and_then(V2Facts::of);
@@ -92,7 +93,7 @@ impl Survey {
             hides_passwords: access.hides_passwords(),
             users: if access.is_enabled { users } else { Vec::new() },
             alarms: alarms.into_iter().map(|alarm| alarm.kind).collect(),
-            url_count: source.url_count(),
+            url_count: source.members.all().len(),
         })
     }
 

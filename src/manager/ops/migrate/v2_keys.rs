@@ -89,7 +89,7 @@ impl V2Options {
         }
         // This linearizable read brings the member up to date.
         source.current().await?;
-        let status = source.read(async |member| Ok(member.status().await?)).await?;
+        let status = source.members.read(async |member| Ok(member.status().await?)).await?;
         if !may_have_keys(&status.version) {
             return Ok(Some(V2Keys::default()));
         }

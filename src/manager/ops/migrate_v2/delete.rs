@@ -9,6 +9,7 @@ use tls::ClientTls;
 
 use super::plan::{Pair, ancestors};
 use crate::{
+    endpoints::members::MemberClient as _,
     environment::Environment,
     outcome::{Failure, REFUSED},
     reporter::Reporter,
@@ -87,7 +88,8 @@ impl Deleter {
 
     /// The top-level names that a member still serves.
     pub(super) async fn served(&mut self) -> Result<Vec<String>, Failure> {
-        let member = self.cluster.connection.member().await.map_err(|error| unavailable(&error))?;
+        let member =
+            self.cluster.connection.members.current().await.map_err(|error| unavailable(&error))?;
         let endpoint = member.endpoint();
         let names =
             async { V2Connection::open(&endpoint, self.tls.as_ref()).await?.top_level().await };
@@ -97,12 +99,17 @@ impl Deleter {
     /// Sends the deletions to one member, and to the next if that one is unavailable.
     async fn send(&mut self, batch: &[Deletion<'_>]) -> Result<(), Failure> {
         loop {
-            let member =
-                self.cluster.connection.member().await.map_err(|error| unavailable(&error))?;
+            let member = self
+                .cluster
+                .connection
+                .members
+                .current()
+                .await
+                .map_err(|error| unavailable(&error))?;
             let endpoint = member.endpoint();
             let reason = match self.send_to(&endpoint, batch).await {
                 Ok(()) => {
-                    self.cluster.connection.record_success();
+                    self.cluster.connection.members.record_success();
                     return Ok(());
                 }
                 Err(V2Error::Unavailable(error)) => error.to_string(),
@@ -118,7 +125,12 @@ impl Deleter {
                 }
             };
             let error = ClientError::Unreachable { call: "delete", endpoint, reason };
-            self.cluster.connection.fail_over(error).await.map_err(|error| unavailable(&error))?;
+            self.cluster
+                .connection
+                .members
+                .fail_over(error.into())
+                .await
+                .map_err(|error| unavailable(&error))?;
         }
     }
 

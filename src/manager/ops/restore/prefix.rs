@@ -72,8 +72,12 @@ pub async fn restore_by_endpoints(
         return Err(Failure::new(USAGE, text));
     };
     let mut connection = Box::pin(Connection::by_endpoints(options)).await?;
-    connection.member().await.map_err(|error| connection.unreadable(&error))?;
-    let target = Target { name: format!("{:x}", connection.id), connection, managed: None };
+    connection.members.current().await.map_err(|error| connection.unreadable(&error))?;
+    let target = Target {
+        name: format!("{:x}", connection.members.cluster.get()),
+        connection,
+        managed: None,
+    };
     Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
 }
 

@@ -1,15 +1,17 @@
-//! The connection of `restore --prefix`, `history` and `migrate-v2` to the running cluster. It checks the cluster ID of each member
-//! before using it, and moves to the next member after a transient error.
+//! The connection of `restore --prefix`, `history` and `migrate-v2` to the running cluster.
 
 use std::{collections::BTreeSet, fs::File, path::Path, time::Duration};
 
 use agent::StatusReport;
+use base::ClusterId;
 use client::{Advice, Client, ClientError, ClientOptions, Rejection};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use spec::{ClusterSpec, Launch, Lineage};
-use tokio::time::Instant;
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{AdmitWritesRequest, agent_client::AgentClient};
+use wire::{
+    agentpb::{AdmitWritesRequest, agent_client::AgentClient},
+    etcdserverpb::ResponseHeader,
+};
 
 use super::{
     member::{Member, Relay},
@@ -17,23 +19,24 @@ use super::{
 };
 use crate::{
     connect::{self, options::AgentOptions},
-    endpoints::{EndpointOptions, describe, view::ClusterView},
+    endpoints::{
+        EndpointOptions, describe,
+        members::{MemberClient, Members, OtherCluster},
+        view::ClusterView,
+    },
     environment::Environment,
     outcome::{Failure, REFUSED},
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Transient errors are retried for this long, which covers an election or a restart.
-const RETRY_MAX: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const CONCURRENT_LEASE_LOOKUPS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("{endpoint} belongs to cluster {found:x}, not to {expected:x}")]
-    WrongCluster { endpoint: String, found: u64, expected: u64 },
+    #[error(transparent)]
+    OtherCluster(#[from] OtherCluster),
     #[error("a member returned an inconsistent response")]
     Inconsistent,
 }
@@ -58,13 +61,31 @@ pub(crate) struct Connection {
     pub(crate) limits: BatchLimits,
     /// Whether advice may name commands that need agents.
     pub(super) is_managed: bool,
-    pub(super) id: u64,
-    /// One client per member. The first is in use.
-    members: Vec<Member>,
-    /// Whether the member in use has shown the right cluster ID.
-    is_identified: bool,
-    /// The time of the first error since the last success.
-    failing_since: Option<Instant>,
+    pub(crate) members: Members<Member>,
+}
+
+impl MemberClient for Member {
+    type Error = ClusterError;
+    const RETRY_MAX: Duration = Duration::from_secs(30);
+
+    fn endpoint(&self) -> String {
+        match self {
+            Self::Direct(client) => client.endpoints().collect(),
+            Self::Relayed(relay) => relay.node.clone(),
+        }
+    }
+
+    async fn header(&self) -> Result<ResponseHeader, ClientError> {
+        Ok(self.get(client::HEALTH_KEY).await?.header.unwrap_or_default())
+    }
+
+    fn is_transient(error: &ClusterError) -> bool {
+        let ClusterError::Client(error) = error else { return false };
+        match error.rejection() {
+            Some(rejection) => rejection == Rejection::Learner,
+            None => error.advice() != Advice::Correct,
+        }
+    }
 }
 
 impl Cluster {
@@ -87,7 +108,7 @@ impl Cluster {
         }
         let mut cluster = Box::pin(Self::of(agent, &status, environment)).await?;
         cluster.admit(String::new()).await?;
-        let member = cluster.connection.member().await;
+        let member = cluster.connection.members.current().await;
         member.map_err(|error| cluster.connection.unreadable(&error))?;
         Ok(cluster)
     }
@@ -109,16 +130,9 @@ impl Cluster {
         let spec = spec::parse(applied_spec.source.as_ref(), &applied_spec.text)?.spec;
         let launch = |node| spec::launch(&spec, node, &lineage, &environment.manager);
         let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
-        let members = members(&spec, &launches, &agent);
-        let limits = BatchLimits::of(&launches);
-        let connection = Connection {
-            limits,
-            is_managed: true,
-            id,
-            members,
-            is_identified: false,
-            failing_since: None,
-        };
+        let members = Members::new(ClusterId::new(id), members(&spec, &launches, &agent));
+        let connection =
+            Connection { limits: BatchLimits::of(&launches), is_managed: true, members };
         Ok(Self { spec, lineage, agent, connection })
     }
 
@@ -141,14 +155,8 @@ impl Connection {
     pub(crate) async fn by_endpoints(options: &EndpointOptions) -> Result<Self, Failure> {
         let view = Box::pin(ClusterView::connect(options)).await?;
         let direct = |it: Client| Member::Direct(it.with_request_timeout(REQUEST_TIMEOUT));
-        Ok(Self {
-            limits: BatchLimits::of(&[]),
-            is_managed: false,
-            id: view.id.get(),
-            members: view.into_writers().into_iter().map(direct).collect(),
-            is_identified: false,
-            failing_since: None,
-        })
+        let members = Members::new(view.id, view.into_writers().into_iter().map(direct).collect());
+        Ok(Self { limits: BatchLimits::of(&[]), is_managed: false, members })
     }
 
     /// A failure before the first write.
@@ -178,56 +186,9 @@ impl Connection {
         ))
     }
 
-    /// The member to send the next request to.
-    pub(crate) async fn member(&mut self) -> Result<Member, ClusterError> {
-        loop {
-            let member = self.members.first().ok_or(ClientError::NoEndpoints)?.clone();
-            if self.is_identified {
-                return Ok(member);
-            }
-            match member.get(client::HEALTH_KEY).await {
-                Ok(response) => {
-                    let found = response.header.map_or(0, |header| header.cluster_id);
-                    if found != self.id {
-                        let endpoint = member.endpoint();
-                        return Err(ClusterError::WrongCluster {
-                            endpoint,
-                            found,
-                            expected: self.id,
-                        });
-                    }
-                    self.is_identified = true;
-                }
-                Err(error) => self.fail_over(error).await?,
-            }
-        }
-    }
-
     /// Whether the members are called through the agent.
     pub(crate) fn is_relayed(&self) -> bool {
-        matches!(self.members.first(), Some(Member::Relayed(_)))
-    }
-
-    /// Ends a series of errors.
-    pub(crate) const fn record_success(&mut self) {
-        self.failing_since = None;
-    }
-
-    /// Moves to the next member. Returns the error if a retry is pointless or retries have lasted too long.
-    pub(crate) async fn fail_over(&mut self, error: ClientError) -> Result<(), ClientError> {
-        let is_transient = match error.rejection() {
-            Some(rejection) => rejection == Rejection::Learner,
-            None => error.advice() != Advice::Correct,
-        };
-        if !is_transient
-            || self.failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_MAX
-        {
-            return Err(error);
-        }
-        self.members.rotate_left(1);
-        self.is_identified = false;
-        tokio::time::sleep(RETRY_PAUSE).await;
-        Ok(())
+        matches!(self.members.all().first(), Some(Member::Relayed(_)))
     }
 
     /// Makes a read-only call, with retries.
@@ -235,15 +196,7 @@ impl Connection {
         &mut self,
         call: impl AsyncFn(&Member) -> Result<T, ClientError>,
     ) -> Result<T, ClusterError> {
-        loop {
-            match call(&self.member().await?).await {
-                Ok(response) => {
-                    self.record_success();
-                    return Ok(response);
-                }
-                Err(error) => self.fail_over(error).await?,
-            }
-        }
+        self.members.read(async |member| Ok(call(member).await?)).await
     }
 
     /// The leases among these that have expired or were revoked.

@@ -31,14 +31,6 @@ pub(crate) struct Relay {
 
 /// The methods behave like those of [`Client`].
 impl Member {
-    /// The member's URL, or its name if calls are relayed.
-    pub(crate) fn endpoint(&self) -> String {
-        match self {
-            Self::Direct(client) => client.endpoints().collect(),
-            Self::Relayed(relay) => relay.node.clone(),
-        }
-    }
-
     pub(crate) async fn get(&self, key: impl Into<Bytes>) -> Result<RangeResponse, ClientError> {
         self.range_within(RangeRequest { key: key.into(), ..Default::default() }, usize::MAX).await
     }

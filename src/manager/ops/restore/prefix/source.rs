@@ -195,7 +195,7 @@ fn notes(state: &ExactState<'_>, target: &Target) -> Vec<String> {
     let mut notes: Vec<String> = state.note.iter().cloned().collect();
     let lineage = target.managed.as_ref().map(|it| &it.lineage);
     if let Some(source) = &manifest.unmanaged {
-        if source.id.get() != target.connection.id {
+        if source.id != target.connection.members.cluster {
             notes.push(format!("The backup belongs to another cluster (ID {}).", source.id));
         }
     } else if lineage.is_none() {

@@ -70,7 +70,7 @@ impl Writer {
     pub(crate) async fn write_batch(&mut self, writes: &mut SpoolReader) -> Result<(), WriteError> {
         self.refill(writes)?;
         let length = self.cluster.limits.batch_length(self.pending.iter());
-        let member = self.cluster.member().await?;
+        let member = self.cluster.members.current().await?;
         let before = self.unconfirmed.clone();
         self.unconfirmed.extend(self.pending[..length].iter().map(|write| write.key.clone()));
         let result = member.txn(plan::transaction(&self.pending[..length])).await;
@@ -79,7 +79,7 @@ impl Writer {
         }
         match result {
             Ok(response) => {
-                self.cluster.record_success();
+                self.cluster.members.record_success();
                 self.settle(length, &response).await
             }
             Err(error) => self.recover(length, error).await,
@@ -156,7 +156,7 @@ impl Writer {
             }
             Some(Rejection::LeaseNotFound) if self.drop_expired().await? => {}
             Some(Rejection::NoSpace) => return Err(WriteError::NoSpace),
-            _ => self.cluster.fail_over(error).await.map_err(ClusterError::from)?,
+            _ => self.cluster.members.fail_over(error.into()).await?,
         }
         Ok(())
     }
