@@ -28,7 +28,7 @@ use ops::{
         options::{AgentOptions, TlsOptions},
     },
     doctor::survey::Scope,
-    provision::ssh::{SshOptions, session::user_name},
+    provision::ssh::{SshOptions, shell::user_name},
     reporter::Output,
 };
 

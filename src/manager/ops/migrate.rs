@@ -5,10 +5,10 @@
 
 mod activity;
 mod compare;
+mod copier;
 mod cutover;
 mod error;
 mod manager_user;
-mod session;
 mod source;
 mod steps;
 mod survey;

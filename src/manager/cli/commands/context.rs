@@ -11,7 +11,7 @@ use ops::{
         saved_key,
     },
     outcome::{Failure, Outcome, REFUSED, USAGE},
-    provision::ssh::session::user_name,
+    provision::ssh::shell::user_name,
     reporter::{Output, Reporter},
 };
 use serde::Serialize;

@@ -52,7 +52,7 @@ pub(crate) struct Edit {
 }
 
 /// An edit in progress.
-struct Session<'a> {
+struct Editing<'a> {
     arguments: &'a Edit,
     agent: AgentClient<Channel>,
     /// The spec that is being edited.
@@ -72,9 +72,9 @@ pub(crate) async fn run(
         Some(file) => Draft::reopen(file, &base)?,
         None => Draft::create(&base)?,
     };
-    let mut session = Session { arguments, agent, base, draft };
-    let ended = Box::pin(session.run(environment, ui)).await;
-    let kept = session.finish(ui).await;
+    let mut editing = Editing { arguments, agent, base, draft };
+    let ended = Box::pin(editing.run(environment, ui)).await;
+    let kept = editing.finish(ui).await;
     match (ended, kept) {
         (Err(failure), Some(kept)) => {
             Err(Failure::new(failure.code, format!("{}\n{kept}", failure.text)))
@@ -86,7 +86,7 @@ pub(crate) async fn run(
     }
 }
 
-impl Session<'_> {
+impl Editing<'_> {
     async fn run(&mut self, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
         let RequestArgs { timeout, output, .. } = self.arguments.request;
         let Some((edited, plan)) = self.edit_until_valid(ui).await? else {

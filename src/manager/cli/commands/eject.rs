@@ -13,7 +13,7 @@ use ops::{
         eject::{Plan, manual},
         ssh::{
             ejection::{Ejection, release},
-            session::user_name,
+            shell::user_name,
         },
     },
     reporter::Reporter,

@@ -14,7 +14,7 @@ use ops::{
     environment::Environment,
     offboarding::{Offboarding, Stage},
     outcome::{Failure, HELD, Outcome, REFUSED},
-    provision::ssh::session::user_name,
+    provision::ssh::shell::user_name,
     reporter::Reporter,
 };
 

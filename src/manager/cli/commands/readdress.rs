@@ -8,7 +8,7 @@ use ops::{
     outcome::{Failure, OK, Outcome, REFUSED},
     provision::{
         readdress::{self, on_host},
-        ssh::session::user_name,
+        ssh::shell::user_name,
     },
     reporter::{Output, Reporter},
 };

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use self::{
     logs::LogTail,
-    terminal::{Input, Session},
+    terminal::{Input, Screen},
     theme::Theme,
     view::{Action, FrameData, Page, View},
 };
@@ -54,7 +54,7 @@ pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result
     let stops = terminal::block_stop_signal()?;
     let collector = Collector::start(&file, &top.agent_options, environment).await?;
     let (theme, options) = (Theme::detect(ui), text::view_for(&file, &top.agent_options));
-    let mut session = Session::start(stops)?;
+    let mut screen = Screen::start(stops)?;
     let (mut view, mut tail) = (View::default(), None::<LogTail>);
     let mut polled: Option<watch::Receiver<clients::Busiest>> = None;
     loop {
@@ -77,16 +77,16 @@ pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result
             theme,
             options: &options,
         };
-        session.draw(|frame| draw::draw(frame, frame_data, &mut view))?;
-        let action = match session.next().await? {
+        screen.draw(|frame| draw::draw(frame, frame_data, &mut view))?;
+        let action = match screen.next().await? {
             Input::Key(key) => view.press(key, &overview),
             Input::Tick => None,
             Input::Quit => Some(Action::Quit),
         };
         match action {
             Some(Action::Quit) => return Ok(Outcome::Done),
-            Some(Action::Suspend) => session.suspend()?,
-            Some(Action::Repaint) => session.repaint()?,
+            Some(Action::Suspend) => screen.suspend()?,
+            Some(Action::Repaint) => screen.repaint()?,
             None => {}
         }
     }

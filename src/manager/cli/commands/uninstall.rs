@@ -6,7 +6,7 @@ use clap::Args;
 use ops::{
     environment::Environment,
     outcome::{Failure, Outcome},
-    provision::ssh::{SshOptions, removal::Removal, session::user_name},
+    provision::ssh::{SshOptions, removal::Removal, shell::user_name},
 };
 
 use crate::{

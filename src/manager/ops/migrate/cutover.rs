@@ -5,8 +5,8 @@ use tokio::time::{Instant, sleep};
 use super::{
     MigrateRequest,
     activity::Activity,
+    copier::{Copier, Round},
     error::MigrateError,
-    session::{Round, Session},
     survey::Survey,
     target::Target,
     v2_keys,
@@ -30,7 +30,7 @@ pub(super) enum Attempt {
 
 /// The source must be the same before and after the work, and for at least `settle`.
 pub(super) async fn prepare(
-    session: &mut Session,
+    copier: &mut Copier,
     target: &mut Target<'_>,
     staging: &mut Staging,
     MigrateRequest { settle, v2, .. }: &MigrateRequest,
@@ -40,19 +40,19 @@ pub(super) async fn prepare(
 ) -> Result<Attempt, MigrateError> {
     let had_v2_keys = survey.v2_content.is_some();
     for _ in 0..ROUNDS_MAX {
-        let before = session.source.observe().await?;
-        let v2_before = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
+        let before = copier.source.observe().await?;
+        let v2_before = v2.read_again(&mut copier.source, had_v2_keys, environment).await?;
         let started = Instant::now();
-        let copy = Box::pin(session.synchronize(Round::CutOver, reporter)).await?;
+        let copy = Box::pin(copier.synchronize(Round::CutOver, reporter)).await?;
         reporter.step("sending the copy to the new cluster".to_owned());
         let keys = v2_before.clone();
-        let bytes = session.workspace.run(move |it| it.set_v2_keys(&keys)).await?;
-        let staged = target.send(&session.workspace.copy(), bytes, staging).await?;
+        let bytes = copier.workspace.run(move |it| it.set_v2_keys(&keys)).await?;
+        let staged = target.send(&copier.workspace.copy(), bytes, staging).await?;
         reporter.step("checking that the source is unchanged".to_owned());
         sleep(settle.saturating_sub(started.elapsed())).await;
         target.check_empty().await?;
-        let v2_after = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
-        let (after, mut activity) = Box::pin(session.source.since(&before)).await?;
+        let v2_after = v2.read_again(&mut copier.source, had_v2_keys, environment).await?;
+        let (after, mut activity) = Box::pin(copier.source.since(&before)).await?;
         if let Some(change) = v2_keys::change(&v2_before, &v2_after, v2_keys::now_ns(environment)) {
             activity = Activity::Clients(change);
         }

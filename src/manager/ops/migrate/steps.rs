@@ -9,9 +9,9 @@ use wire::agentpb::agent_client::AgentClient;
 use super::{
     MigrateRequest, Record,
     activity::Activity,
+    copier::{Copier, Round},
     cutover::{self, Attempt},
     error::MigrateError,
-    session::{Round, Session},
     source::SourceCluster,
     survey::Survey,
     target::{self, Target},
@@ -130,12 +130,12 @@ impl Source for Migration<'_, '_> {
             Target::new(self.destination, staging.link.agent.clone(), source.cluster());
         Box::pin(target.review(&survey, reporter)).await?;
         target.check_upload(survey.data_bytes).await?;
-        let mut session =
-            Session::open(source, self.workspace.clone(), self.environment.clock.clone())?;
+        let mut copier =
+            Copier::open(source, self.workspace.clone(), self.environment.clock.clone())?;
         let mut staged =
-            Box::pin(self.transfer(&mut session, &mut target, &survey, staging, reporter)).await?;
+            Box::pin(self.transfer(&mut copier, &mut target, &survey, staging, reporter)).await?;
         staged.request.applies_users = survey.weakening(&self.destination.loaded.spec).is_some();
-        self.source = Some(session.source);
+        self.source = Some(copier.source);
         Ok(staged)
     }
 
@@ -187,7 +187,7 @@ impl Migration<'_, '_> {
     /// Copies and follows the source, and sends the copy after the confirmation.
     async fn transfer(
         &mut self,
-        session: &mut Session,
+        copier: &mut Copier,
         target: &mut Target<'_>,
         survey: &Survey,
         staging: &mut Staging,
@@ -196,15 +196,15 @@ impl Migration<'_, '_> {
         let writers_stopped = self.arguments.writers_stopped;
         loop {
             if !writers_stopped {
-                let copy = Box::pin(session.synchronize(Round::Early, reporter)).await?;
+                let copy = Box::pin(copier.synchronize(Round::Early, reporter)).await?;
                 (self.record.report.revision, self.record.report.keys) =
                     (Some(copy.revision), Some(copy.keys));
                 self.record.report.leases = Some(copy.leases.len());
                 Box::pin(target.check(copy.bytes, survey)).await?;
-                Box::pin(self.await_confirmation(session, reporter)).await?;
+                Box::pin(self.await_confirmation(copier, reporter)).await?;
             }
             let attempt = cutover::prepare(
-                session,
+                copier,
                 target,
                 staging,
                 self.arguments,
@@ -214,7 +214,7 @@ impl Migration<'_, '_> {
             );
             let change = match Box::pin(attempt).await? {
                 Attempt::Ready(opening, staged) => {
-                    session.record_opening(opening.clone())?;
+                    copier.record_opening(opening.clone())?;
                     self.opening = Some(opening);
                     return Ok(*staged);
                 }
@@ -233,12 +233,12 @@ impl Migration<'_, '_> {
     /// Follows the source until the operator confirms that its writers are stopped.
     async fn await_confirmation(
         &self,
-        session: &mut Session,
+        copier: &mut Copier,
         reporter: &mut dyn Reporter,
     ) -> Result<(), MigrateError> {
         if !reporter.can_ask() || reporter.assumes_yes() {
             if self.arguments.follow {
-                Box::pin(session.keep_up(&|| false, reporter)).await?;
+                Box::pin(copier.keep_up(&|| false, reporter)).await?;
             }
             return Err(Failure::new(HELD, UNCONFIRMED).into());
         }
@@ -246,7 +246,7 @@ impl Migration<'_, '_> {
             reporter.clear();
             reporter.error("The copy is verified and the new cluster is ready. Stop all clients that write to the source, then press Enter.");
             let enter = reporter.read_line();
-            Box::pin(session.keep_up(&|| enter.is_finished(), reporter)).await?;
+            Box::pin(copier.keep_up(&|| enter.is_finished(), reporter)).await?;
             reporter.clear();
             reporter.error("Later writes to the source will not reach the new cluster. Are all writers stopped? Type yes:");
             match reporter.read_line().await.map_err(io::Error::other)?? {

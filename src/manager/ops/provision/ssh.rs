@@ -21,7 +21,7 @@ pub(super) mod remote;
 pub mod removal;
 mod report;
 mod route;
-pub mod session;
+pub mod shell;
 pub mod sudo;
 mod supply;
 mod survey;
@@ -38,7 +38,7 @@ use self::{
     inspect::{Host, Inspection},
     programs::Programs,
     report::{HostPlan, note},
-    session::Session,
+    shell::Shell,
     supply::Supply,
 };
 use crate::{
@@ -169,7 +169,7 @@ pub async fn prepare(
 ) -> Result<Prepared, Failure> {
     let Setup { spec, is_outside, files, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
-    let sessions = Box::pin(sessions_for(setup, user, reporter.can_ask())).await?;
+    let shells = Box::pin(sessions_for(setup, user, reporter.can_ask())).await?;
     let mut uploads = transfer::read(spec, &options.copy, &*environment.disk, reporter)?;
     let mut digests = Digests::beside(&spec.source, &*environment.disk)?;
     let (programs, agents) =
@@ -179,7 +179,7 @@ pub async fn prepare(
     }
     let inspection = Inspection { setup, programs: &programs, agents: &agents, environment };
     supply::warnings(&uploads, &digests).for_each(|it| reporter.warning(&it));
-    let mut hosts = Box::pin(inspection.survey_all(sessions)).await;
+    let mut hosts = Box::pin(inspection.survey_all(shells)).await;
     let supply = Supply::new(setup, &digests, &hosts);
     let found = Box::pin(supply.complete(&mut hosts, &mut uploads)).await;
     let hosts = Box::pin(inspection.run(hosts, &uploads)).await;
@@ -255,8 +255,8 @@ async fn sessions_for(
     setup: Setup<'_>,
     user: &str,
     may_prompt: bool,
-) -> Result<Vec<Session>, Failure> {
-    let mut all = sessions(setup.spec, user, may_prompt)?;
+) -> Result<Vec<Shell>, Failure> {
+    let mut all = shells(setup.spec, user, may_prompt)?;
     if let Some(only) = setup.only
         && let Some(mut agent) = crate::connect::find_agent(setup.spec, setup.agent_options).await
         && let Ok(report) = crate::connect::status(&mut agent).await
@@ -267,18 +267,18 @@ async fn sessions_for(
     Ok(all)
 }
 
-fn sessions(spec: &ClusterSpec, user: &str, may_prompt: bool) -> Result<Vec<Session>, Failure> {
-    let mut sessions: Vec<Session> = Vec::new();
+fn shells(spec: &ClusterSpec, user: &str, may_prompt: bool) -> Result<Vec<Shell>, Failure> {
+    let mut shells: Vec<Shell> = Vec::new();
     for host in spec.nodes.iter().map(|node| &node.host) {
-        if sessions.iter().all(|session| session.host != *host) {
-            sessions.push(Session { user: user.to_owned(), host: host.clone(), may_prompt });
+        if shells.iter().all(|shell| shell.host != *host) {
+            shells.push(Shell { user: user.to_owned(), host: host.clone(), may_prompt });
         }
     }
     if spec.renewal.is_none() && host::remote_hosts(spec).is_empty() {
         let text = "all nodes of the spec are on this machine; run the command without --ssh";
         return Err(Failure::new(REFUSED, text));
     }
-    Ok(sessions)
+    Ok(shells)
 }
 
 /// Reads the directories of `--programs`, or else the running program's.

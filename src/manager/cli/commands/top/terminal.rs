@@ -48,7 +48,7 @@ pub(super) enum Input {
 }
 
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct Screen {
     /// Never dropped: its destructor panics if the terminal has hung up.
     terminal: ManuallyDrop<Terminal<CrosstermBackend<BufWriter<Stdout>>>>,
     modes: Arc<Modes>,
@@ -72,15 +72,15 @@ pub(super) fn is_usable() -> bool {
 }
 
 /// Blocks SIGTSTP so that the terminal can be restored first. Threads inherit the mask, so call this
-/// before starting any. A handler would replace the default action, which [`Session::stop`] needs.
+/// before starting any. A handler would replace the default action, which [`Screen::stop`] needs.
 pub(super) fn block_stop_signal() -> io::Result<SignalFd> {
     let signals = SigSet::from(Signal::SIGTSTP);
     signals.thread_block()?;
     Ok(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }
 
-impl Session {
-    /// The first [`Session::draw`] switches the terminal's modes.
+impl Screen {
+    /// The first [`Screen::draw`] switches the terminal's modes.
     pub(super) fn start(stops: SignalFd) -> io::Result<Self> {
         let quits = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT];
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal as i32));
@@ -168,7 +168,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for Screen {
     fn drop(&mut self) {
         self.modes.restore();
     }

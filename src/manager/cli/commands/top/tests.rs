@@ -197,10 +197,10 @@ fn a_panic_restores_the_terminal_before_its_message() {
     if std::env::var_os(CHILD).is_some() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _context = runtime.enter();
-        let mut session = Session::start(terminal::block_stop_signal().unwrap()).unwrap();
-        session.draw(|_| {}).unwrap();
+        let mut screen = Screen::start(terminal::block_stop_signal().unwrap()).unwrap();
+        screen.draw(|_| {}).unwrap();
         assert!(std::thread::spawn(|| panic!("the expected panic")).join().is_err());
-        assert!(session.draw(|_| {}).is_err());
+        assert!(screen.draw(|_| {}).is_err());
         return;
     }
     let size = Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };

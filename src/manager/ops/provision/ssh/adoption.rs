@@ -24,7 +24,7 @@ use super::{
     programs::Programs,
     read_programs,
     report::note,
-    session::{SCRIPT_MAX, Session},
+    shell::{SCRIPT_MAX, Shell},
     survey::survey,
 };
 use crate::{
@@ -79,10 +79,10 @@ impl Adoption<'_> {
         reporter: &mut dyn Reporter,
     ) -> Result<Prepared, Failure> {
         let Some(user) = &self.options.ssh else { return Ok(Prepared::default()) };
-        let session =
-            Session { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
+        let shell =
+            Shell { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
         let members =
-            self.discover(session.clone(), &read_programs(self.options, environment)?).await?;
+            self.discover(shell.clone(), &read_programs(self.options, environment)?).await?;
         let spec = match self.existing_spec()?.filter(|spec| spec.renewal.is_some()) {
             Some(spec) => self.check_nodes(&spec, &members).map(|()| spec)?,
             None => self.enrolment_spec(&members)?,
@@ -94,8 +94,8 @@ impl Adoption<'_> {
         if let Some((host, _)) =
             members.first().filter(|_| prepared.has("enrol") && !self.is_dry_run)
         {
-            let session = Session { host: host.clone(), ..session };
-            if let Err(cause) = Box::pin(self.keep_password(&spec, &session, environment)).await {
+            let shell = Shell { host: host.clone(), ..shell };
+            if let Err(cause) = Box::pin(self.keep_password(&spec, &shell, environment)).await {
                 reporter.warning(&format!(
                     "cannot keep a copy of the manager's password file: {}",
                     cause.text
@@ -109,12 +109,12 @@ impl Adoption<'_> {
     async fn keep_password(
         &self,
         spec: &ClusterSpec,
-        session: &Session,
+        shell: &Shell,
         environment: &Environment,
     ) -> Result<(), Failure> {
         let auth = self.existing_spec()?.and_then(|it| it.auth).or_else(|| spec.auth.clone());
         let Some(path) = auth.map(|it| it.password_file) else { return Ok(()) };
-        let content = read_remote(session, &path).await.map_err(Failure::failed)?;
+        let content = read_remote(shell, &path).await.map_err(Failure::failed)?;
         Ok(copies_of(spec)?.write(&*environment.disk, &path, content.as_bytes())?)
     }
 
@@ -134,12 +134,9 @@ impl Adoption<'_> {
                     "{host}: the cluster is adopted, but the agent's restart failed: {cause}. Fix that, then run `systemctl restart etcd-manager` on one host at a time"
                 ))
             };
-            let session = Session {
-                user: user.clone(),
-                host: host.to_owned(),
-                may_prompt: reporter.can_ask(),
-            };
-            install::restart(&session).await.map_err(|error| failed(error.to_string()))?;
+            let shell =
+                Shell { user: user.clone(), host: host.to_owned(), may_prompt: reporter.can_ask() };
+            install::restart(&shell).await.map_err(|error| failed(error.to_string()))?;
             agents.wait(host, true, AFTER_MAX).await.map_err(failed)?;
             note(reporter, self.output, &format!("{host}: restarted the agent"));
         }
@@ -149,7 +146,7 @@ impl Adoption<'_> {
     /// Finds each member of the first endpoint's cluster on the host of its peer URL.
     async fn discover(
         &self,
-        mut session: Session,
+        mut shell: Shell,
         programs: &[Programs],
     ) -> Result<Vec<(String, FoundMember)>, Failure> {
         let endpoint = self.endpoints.first().and_then(|url| host_and_port(url));
@@ -158,40 +155,39 @@ impl Adoption<'_> {
                 "--ssh needs a member's client URL, such as `--endpoints http://10.0.0.1:2379`";
             return Err(Failure::new(USAGE, text));
         };
-        host.clone_into(&mut session.host);
+        host.clone_into(&mut shell.host);
         let serves = |all: &[FoundMember]| FoundMember::serving(all.iter(), host, port).cloned();
-        let first = self.find(&session, programs, serves).await.map_err(|it| refused(host, &it))?;
+        let first = self.find(&shell, programs, serves).await.map_err(|it| refused(host, &it))?;
         let no_list = |reason| refused(host, &format!("cannot get the member list: {reason}"));
         let mut members = Vec::new();
         for member in first.members.as_ref().map_err(no_list)? {
             let peer = member.peer_urls.first().and_then(|url| host_and_port(url));
             let peer = peer.map(|(name, _)| name).filter(|name| !is_loopback(name));
-            peer.unwrap_or(host).clone_into(&mut session.host);
-            let refuse =
-                |reason: &str| refused(&session.host, &format!("{}: {reason}", member.name));
+            peer.unwrap_or(host).clone_into(&mut shell.host);
+            let refuse = |reason: &str| refused(&shell.host, &format!("{}: {reason}", member.name));
             if member.learner {
                 return Err(refuse("it is a learner. Promote or remove it with `etcdctl member`"));
             }
             let ids = (first.ids.0, member.id.get());
             let is_it = |all: &[FoundMember]| all.iter().find(|found| found.ids == ids).cloned();
-            let found = self.find(&session, programs, is_it).await.map_err(|it| refuse(&it))?;
-            members.push((session.host.clone(), found));
+            let found = self.find(&shell, programs, is_it).await.map_err(|it| refuse(&it))?;
+            members.push((shell.host.clone(), found));
         }
         Ok(members)
     }
 
     async fn find(
         &self,
-        session: &Session,
+        shell: &Shell,
         programs: &[Programs],
         select: impl Fn(&[FoundMember]) -> Option<FoundMember>,
     ) -> Result<FoundMember, String> {
-        let survey = survey(session, Path::new(PKI_DIR)).await.map_err(|it| it.to_string())?;
+        let survey = survey(shell, Path::new(PKI_DIR)).await.map_err(|it| it.to_string())?;
         let programs = decide::select(&survey, programs)?;
         let copy = (!decide::is_current(&survey, programs)).then_some(&programs.manager);
         let trusted = self.trusted.map(Path::to_owned);
         let request = ProbeRequest { finds_members: true, trusted, ..ProbeRequest::default() };
-        let prober = Prober::start(session, &survey.dir, copy).await;
+        let prober = Prober::start(shell, &survey.dir, copy).await;
         let mut prober = prober.map_err(|it| it.to_string())?;
         let answer = prober.ask(&request).await.map_err(|it| it.to_string())?;
         prober.stop().await;
@@ -203,14 +199,14 @@ impl Adoption<'_> {
         // Once the host has an agent, that agent decides whether the member can be adopted.
         if survey.running.is_none() {
             found.blocker.clone().map_or(Ok(()), Err)?;
-            self.check_ca(session, &found).await?;
+            self.check_ca(shell, &found).await?;
         }
         Ok(found)
     }
 
     /// With managed TLS, a restart gives a member certificates from the CA next to the spec. Fails
     /// unless its peers would accept those.
-    async fn check_ca(&self, session: &Session, found: &FoundMember) -> Result<(), String> {
+    async fn check_ca(&self, shell: &Shell, found: &FoundMember) -> Result<(), String> {
         let is_managed =
             self.existing_spec().map_err(|it| it.text)?.is_some_and(|it| it.pki.is_some());
         let file =
@@ -218,7 +214,7 @@ impl Adoption<'_> {
         let Some(file) = file else { return Ok(()) };
         let dir = self.file.with_file_name("pki").join(AUTHORITY);
         let own = fingerprints(&disk::read_small_text(dir.join(BUNDLE_FILE)).unwrap_or_default());
-        let trusted = fingerprints(&read_remote(session, Path::new(file)).await?);
+        let trusted = fingerprints(&read_remote(shell, Path::new(file)).await?);
         if dir.join(KEY_FILE).exists() && own.first().is_some_and(|ca| trusted.contains(ca)) {
             return Ok(());
         }
@@ -314,9 +310,9 @@ impl Adoption<'_> {
 }
 
 /// Reads a small text file on a host.
-async fn read_remote(session: &Session, path: &Path) -> Result<String, String> {
+async fn read_remote(shell: &Shell, path: &Path) -> Result<String, String> {
     let path = path.to_string_lossy();
-    let output = session.run(r#"head -c 1048576 -- "$1""#, &[&path], &[], SCRIPT_MAX).await;
+    let output = shell.run(r#"head -c 1048576 -- "$1""#, &[&path], &[], SCRIPT_MAX).await;
     output.map_err(|error| format!("cannot read {path}: {error}"))
 }
 

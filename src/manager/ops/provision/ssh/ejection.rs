@@ -18,7 +18,7 @@ use wire::agentpb::{
 use super::{
     probe::ProbeRequest,
     prober::Prober,
-    session::{SCRIPT_MAX, Session},
+    shell::{SCRIPT_MAX, Shell},
     survey::survey,
 };
 use crate::{
@@ -112,8 +112,8 @@ impl Ejection<'_> {
     ) -> Result<(), Failure> {
         let (file, mut stored) = (record(&spec.name).display().to_string(), None);
         for node in &spec.nodes {
-            let session = self.session(&node.host, reporter.can_ask());
-            let text = session.run(r#"[ ! -e "$1" ] || cat "$1""#, &[&file], &[], SCRIPT_MAX).await;
+            let shell = self.shell(&node.host, reporter.can_ask());
+            let text = shell.run(r#"[ ! -e "$1" ] || cat "$1""#, &[&file], &[], SCRIPT_MAX).await;
             let text = text.map_err(|error| Failure::failed(format!("{}: {error}", node.host)))?;
             stored = serde_json::from_str::<Plan>(&text).ok();
             if stored.is_some() {
@@ -134,8 +134,8 @@ impl Ejection<'_> {
         Box::pin(self.restart_all(&mut hosts, reporter)).await.map_err(|it| resumable(&it))
     }
 
-    fn session(&self, host: &str, may_prompt: bool) -> Session {
-        Session { user: self.user.to_owned(), host: host.to_owned(), may_prompt }
+    fn shell(&self, host: &str, may_prompt: bool) -> Shell {
+        Shell { user: self.user.to_owned(), host: host.to_owned(), may_prompt }
     }
 
     /// Uses the program that each agent runs, because an older agent would also start its members.
@@ -143,13 +143,13 @@ impl Ejection<'_> {
         let mut probers = BTreeMap::new();
         for host in plan.hosts() {
             let failed = |cause: String| refused(&format!("{host}: {cause}"));
-            let session = self.session(host, may_prompt);
-            let found = survey(&session, Path::new(PKI_DIR)).await;
+            let shell = self.shell(host, may_prompt);
+            let found = survey(&shell, Path::new(PKI_DIR)).await;
             let found = found.map_err(|it| failed(it.to_string()))?;
             if found.running.is_some() && found.running != found.installed.map(|it| it.manager) {
                 return Err(failed(UPGRADE.to_owned()));
             }
-            let prober = Prober::start(&session, &found.dir, None).await;
+            let prober = Prober::start(&shell, &found.dir, None).await;
             probers.insert(host.to_owned(), prober.map_err(|it| failed(it.to_string()))?);
         }
         Ok(Hosts { plan, probers })

@@ -46,7 +46,7 @@ impl Execution<'_> {
         };
         // The cluster may need these files to become healthy.
         for host in hosts.iter().filter(|host| host.state.is_some()) {
-            let allowed = host.transfer.allow(&host.session).await;
+            let allowed = host.transfer.allow(&host.shell).await;
             allowed.map_err(|error| stopped(host, format!("cannot change agent.toml: {error}")))?;
             if !host.is_new() {
                 self.copy(host, reporter).await.map_err(|cause| stopped(host, cause))?;
@@ -67,13 +67,9 @@ impl Execution<'_> {
 
     async fn copy(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
         for (upload, replaced) in &host.transfer.copies {
-            let copied = transfer::copy(
-                &host.session,
-                upload,
-                replaced.as_deref(),
-                self.spec.user.as_deref(),
-            )
-            .await;
+            let copied =
+                transfer::copy(&host.shell, upload, replaced.as_deref(), self.spec.user.as_deref())
+                    .await;
             let path = upload.path.display();
             copied.map_err(|error| format!("cannot copy {path}: {error}"))?;
             note(reporter, self.output, &format!("{}: copied {path}", host.name()));
@@ -84,7 +80,7 @@ impl Execution<'_> {
     async fn install(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
         let Some(programs) = host.programs.filter(|_| host.work.installs) else { return Ok(()) };
         let (name, dir) = (host.name(), &host.survey.dir);
-        let installed = install::programs(&host.session, dir, programs, !host.is_new()).await;
+        let installed = install::programs(&host.shell, dir, programs, !host.is_new()).await;
         installed.map_err(|error| format!("cannot install the programs: {error}"))?;
         note(reporter, self.output, &format!("{name}: installed {} in {dir}", host.version));
         Ok(())
@@ -95,7 +91,7 @@ impl Execution<'_> {
         let token =
             enrol::token_for(self.spec, host.name(), self.is_outside, self.files, self.environment);
         let token = token.map_err(|failure| failure.text)?.text();
-        let joined = install::join(&host.session, &host.survey.dir, &token).await;
+        let joined = install::join(&host.shell, &host.survey.dir, &token).await;
         let warnings = joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;
         // `join` warns only about an existing etcd service, which an adoption expects.
         for warning in warnings.iter().filter(|_| !self.is_adoption) {
@@ -116,7 +112,7 @@ impl Execution<'_> {
         }
         self.install(host, reporter).await?;
         let is_upgrade = host.work.installs || host.survey.is_unconfirmed;
-        let started = match install::restart(&host.session).await {
+        let started = match install::restart(&host.shell).await {
             Ok(()) => self.agents.wait(name, is_running, AFTER_MAX).await,
             Err(error) => Err(error.to_string()),
         };
@@ -131,7 +127,7 @@ impl Execution<'_> {
             return Err(text);
         }
         if is_upgrade {
-            install::confirm(&host.session, dir).await.map_err(|error| error.to_string())?;
+            install::confirm(&host.shell, dir).await.map_err(|error| error.to_string())?;
         }
         let verb = if is_running { "restarted" } else { "started" };
         note(reporter, self.output, &format!("{name}: {verb} the agent"));

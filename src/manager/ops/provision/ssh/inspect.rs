@@ -16,7 +16,7 @@ use super::{
     prober::Prober,
     programs::Programs,
     route,
-    session::Session,
+    shell::Shell,
     survey::{Survey, survey},
     transfer::Transfer,
 };
@@ -36,7 +36,7 @@ pub(super) struct Inspection<'a> {
 
 /// One host, and the plan for it.
 pub(super) struct Host<'a> {
-    pub(super) session: Session,
+    pub(super) shell: Shell,
     pub(super) survey: Survey,
     /// `None` if the host must not be changed.
     pub(super) state: Option<AgentState>,
@@ -56,7 +56,7 @@ pub(super) struct Host<'a> {
 
 impl Host<'_> {
     pub(super) fn name(&self) -> &str {
-        &self.session.host
+        &self.shell.host
     }
 
     pub(super) fn is_new(&self) -> bool {
@@ -71,10 +71,10 @@ impl Host<'_> {
 
 impl<'a> Inspection<'a> {
     /// Connects to one host at a time, so that the prompts of `ssh` do not mix.
-    pub(super) async fn survey_all(&self, sessions: Vec<Session>) -> Vec<Host<'a>> {
+    pub(super) async fn survey_all(&self, shells: Vec<Shell>) -> Vec<Host<'a>> {
         let mut hosts = Vec::new();
-        for session in sessions {
-            hosts.push(self.survey(session).await);
+        for shell in shells {
+            hosts.push(self.survey(shell).await);
         }
         hosts
     }
@@ -86,8 +86,8 @@ impl<'a> Inspection<'a> {
         uploads: &'a [Upload],
     ) -> Vec<Host<'a>> {
         for host in hosts.iter_mut().filter(|host| host.state.is_some() && self.is_target(host)) {
-            let (Host { session, survey, binaries, .. }, spec) = (&*host, self.setup.spec);
-            let planned = Transfer::plan(spec, uploads, session, survey, binaries, host.is_new());
+            let (Host { shell, survey, binaries, .. }, spec) = (&*host, self.setup.spec);
+            let planned = Transfer::plan(spec, uploads, shell, survey, binaries, host.is_new());
             match Box::pin(planned).await {
                 Ok(transfer) => host.transfer = transfer,
                 Err(error) => host.fail(&error),
@@ -143,12 +143,12 @@ impl<'a> Inspection<'a> {
         self.setup.only.is_none_or(|only| only == host.name())
     }
 
-    async fn survey(&self, session: Session) -> Host<'a> {
+    async fn survey(&self, shell: Shell) -> Host<'a> {
         let pki = tokens::pki_dir(self.setup.spec);
-        let certificate = pki.join(HOSTS_DIR).join(bare(&session.host)).join("agent.pem");
-        let surveyed = survey(&session, &certificate).await;
+        let certificate = pki.join(HOSTS_DIR).join(bare(&shell.host)).join("agent.pem");
+        let surveyed = survey(&shell, &certificate).await;
         let mut host = Host {
-            session,
+            shell,
             survey: Survey::default(),
             state: None,
             programs: None,
@@ -173,7 +173,7 @@ impl<'a> Inspection<'a> {
 
     async fn classify(&self, host: &mut Host<'a>, survey: Survey) -> Result<(), String> {
         let spec = self.setup.spec;
-        route::choose(spec, &host.session, survey.running.is_some()).await;
+        route::choose(spec, &host.shell, survey.running.is_some()).await;
         let answer = self.agents.dial(host.name()).await;
         let answer = answer.as_ref().map(drop).map_err(String::as_str);
         // The advice for an unreachable agent would mislead.
@@ -205,14 +205,14 @@ impl<'a> Inspection<'a> {
             }
             Err(problem) => return Err(problem),
         }
-        host.binaries = Binaries::list(spec, &host.session).await.map_err(|it| it.to_string())?;
+        host.binaries = Binaries::list(spec, &host.shell).await.map_err(|it| it.to_string())?;
         (host.state, host.survey) = (Some(state), survey);
         Ok(())
     }
 
     async fn start_probe(&self, host: &mut Host<'_>) {
         let copy = host.programs.map(|programs| &programs.manager);
-        match Prober::start(&host.session, &host.survey.dir, copy).await {
+        match Prober::start(&host.shell, &host.survey.dir, copy).await {
             Ok(prober) => host.prober = Some(prober),
             Err(error) => host.fail(&error),
         }
@@ -294,7 +294,7 @@ impl<'a> Inspection<'a> {
             findings.check_connectivity(&all, &own, &sources, true);
             let agent = checks::agent_address(self.setup.spec, &name);
             if here.contains_key(&agent) {
-                tunnel::route(&agent, Some(&host.session.user));
+                tunnel::route(&agent, Some(&host.shell.user));
             }
             let clients = checks::client_addresses(self.setup.spec, &name).into_iter().collect();
             findings.check_connectivity(&clients, &own, &[("this machine", &here)], false);

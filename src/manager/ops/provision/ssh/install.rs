@@ -2,7 +2,7 @@
 
 use super::{
     programs::Programs,
-    session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
+    shell::{COPY_MAX, SCRIPT_MAX, Shell, SshError},
 };
 
 /// Creates `$stage` in the directory `$1`, and removes it on exit. `store NAME BYTES SHA256` reads a
@@ -72,7 +72,7 @@ const JOIN: &str = r#""$1/etcd-manager" join --again; rm -f /run/etcd-manager.re
 /// Copies the programs into `dir`, keeping any existing ones as `*.previous`. If the host has an
 /// agent, call [`confirm`] once it works with the new programs.
 pub(super) async fn programs(
-    session: &Session,
+    shell: &Shell,
     dir: &str,
     programs: &Programs,
     has_agent: bool,
@@ -80,7 +80,7 @@ pub(super) async fn programs(
     let arguments = arguments(dir, programs, has_agent);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let input: Vec<&[u8]> = programs.all().map(|program| program.bytes.as_slice()).collect();
-    session.run(&format!("{STAGE}{INSTALL}"), &arguments, &input, COPY_MAX).await.map(drop)
+    shell.run(&format!("{STAGE}{INSTALL}"), &arguments, &input, COPY_MAX).await.map(drop)
 }
 
 /// The arguments of [`INSTALL`].
@@ -91,21 +91,17 @@ fn arguments(dir: &str, programs: &Programs, has_agent: bool) -> Vec<String> {
 }
 
 /// Records that the installed programs work.
-pub(super) async fn confirm(session: &Session, dir: &str) -> Result<(), SshError> {
-    session.run(CONFIRM, &[dir], &[], SCRIPT_MAX).await.map(drop)
+pub(super) async fn confirm(shell: &Shell, dir: &str) -> Result<(), SshError> {
+    shell.run(CONFIRM, &[dir], &[], SCRIPT_MAX).await.map(drop)
 }
 
-pub(super) async fn restart(session: &Session) -> Result<(), SshError> {
-    session.run(RESTART, &[], &[], SCRIPT_MAX).await.map(drop)
+pub(super) async fn restart(shell: &Shell) -> Result<(), SshError> {
+    shell.run(RESTART, &[], &[], SCRIPT_MAX).await.map(drop)
 }
 
 /// Runs `join`, and returns its warnings.
-pub(super) async fn join(
-    session: &Session,
-    dir: &str,
-    token: &str,
-) -> Result<Vec<String>, SshError> {
-    let output = session.run(JOIN, &[dir], &[token.as_bytes(), b"\n"], SCRIPT_MAX).await?;
+pub(super) async fn join(shell: &Shell, dir: &str, token: &str) -> Result<Vec<String>, SshError> {
+    let output = shell.run(JOIN, &[dir], &[token.as_bytes(), b"\n"], SCRIPT_MAX).await?;
     Ok(output.lines().filter_map(|it| it.strip_prefix("warning: ")).map(str::to_owned).collect())
 }
 

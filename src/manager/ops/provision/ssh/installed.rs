@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use spec::ClusterSpec;
 
-use super::session::{SCRIPT_MAX, Session, SshError};
+use super::shell::{SCRIPT_MAX, Shell, SshError};
 use crate::provision::digests::{self, BinaryDigest};
 
 /// Prints the architecture, and then a line for each argument.
@@ -20,14 +20,14 @@ pub(super) struct Binaries {
 }
 
 impl Binaries {
-    pub(super) async fn list(spec: &ClusterSpec, session: &Session) -> Result<Self, SshError> {
+    pub(super) async fn list(spec: &ClusterSpec, shell: &Shell) -> Result<Self, SshError> {
         let paths = spec.stock_binaries();
         if paths.is_empty() {
             return Ok(Self::default());
         }
         let names = Vec::from_iter(paths.iter().map(|it| it.to_string_lossy()));
         let names = Vec::from_iter(names.iter().map(|it| &**it));
-        let output = session.run(LIST, &names, &[], SCRIPT_MAX).await?;
+        let output = shell.run(LIST, &names, &[], SCRIPT_MAX).await?;
         let mut words = output.lines().map(|line| line.split(' ').next().unwrap_or_default());
         let architecture = words.next().unwrap_or_default().to_owned();
         let found = paths.into_iter().zip(words);

@@ -13,7 +13,7 @@ use super::{
     install::STAGE,
     probe::{PREFIX, ProbeRequest, ProbeResponse},
     programs::Program,
-    session::{COPY_MAX, Session, SshError, frame},
+    shell::{COPY_MAX, Shell, SshError, frame},
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ const COPIED: &str = r#"receive etcd-manager "$2" "$3"; "$stage/etcd-manager" pr
 
 /// A running probe. Dropping this closes its connection, which stops it.
 pub(super) struct Prober {
-    session: Session,
+    shell: Shell,
     child: Option<Child>,
     lines: Split<BufReader<ChildStdout>>,
     /// The output other than answers, which may explain a failure.
@@ -35,16 +35,16 @@ pub(super) struct Prober {
 impl Prober {
     /// Starts the program installed in `dir`, or a temporary copy of `copy`.
     pub(super) async fn start(
-        session: &Session,
+        shell: &Shell,
         dir: &str,
         copy: Option<&Program>,
     ) -> Result<Self, SshError> {
-        let mut child = Box::pin(session.spawn()).await?;
+        let mut child = Box::pin(shell.spawn()).await?;
         let stdout = child.stdout.take();
         let stdout = stdout.ok_or_else(|| SshError::Spawn(io::ErrorKind::BrokenPipe.into()))?;
         let lines = BufReader::new(stdout).split(b'\n');
         let mut prober =
-            Self { session: session.clone(), child: Some(child), lines, skipped: Vec::new() };
+            Self { shell: shell.clone(), child: Some(child), lines, skipped: Vec::new() };
         let framed = match copy {
             None => frame(INSTALLED, &[dir]),
             Some(Program { bytes, sha256 }) => {
@@ -112,6 +112,6 @@ impl Prober {
         drop(child.stdin.take());
         let mut output = timeout(EXIT_MAX, child.wait_with_output()).await.ok()?.ok()?;
         output.stdout = std::mem::take(&mut self.skipped);
-        Some(self.session.explain(&output))
+        Some(self.shell.explain(&output))
     }
 }

@@ -4,7 +4,7 @@ use spec::ClusterSpec;
 
 use super::{
     route,
-    session::{SCRIPT_MAX, Session},
+    shell::{SCRIPT_MAX, Shell},
 };
 use crate::{
     connect::{HeldSpec, options::TlsOptions},
@@ -26,8 +26,8 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    fn session(&self, host: &str) -> Session {
-        Session { user: self.user.clone(), host: host.to_owned(), may_prompt: self.may_prompt }
+    fn shell(&self, host: &str) -> Shell {
+        Shell { user: self.user.clone(), host: host.to_owned(), may_prompt: self.may_prompt }
     }
 
     /// Tunnels to the agent ports that this machine cannot reach, and saves that in the context.
@@ -37,7 +37,7 @@ impl Login {
         tls: &TlsOptions,
     ) -> Result<Option<String>, Failure> {
         for host in HeldSpec::of(spec, 0).hosts {
-            route::choose(spec, &self.session(&host), false).await;
+            route::choose(spec, &self.shell(&host), false).await;
         }
         route::save(spec, tls)
     }
@@ -49,7 +49,7 @@ impl Login {
         arguments: &[&str],
         input: &[u8],
     ) -> Result<String, Failure> {
-        let output = self.session(host).run(SCRIPT, arguments, &[input], SCRIPT_MAX).await;
+        let output = self.shell(host).run(SCRIPT, arguments, &[input], SCRIPT_MAX).await;
         output.map_err(|error| Failure::new(NO_AGENT, format!("{host}: {error}")))
     }
 }

@@ -13,7 +13,7 @@ use super::{
     prober::Prober,
     programs::Programs,
     read_programs,
-    session::{SCRIPT_MAX, Session},
+    shell::{SCRIPT_MAX, Shell},
     survey::survey,
 };
 use crate::{
@@ -67,8 +67,8 @@ impl Removal<'_> {
         for host in self.hosts {
             let (user, may_prompt) =
                 (self.options.ssh.clone().unwrap_or_default(), reporter.can_ask());
-            let session = Session { user, host: tokens::normal(host)?, may_prompt };
-            match Box::pin(check(&session, &programs, cluster.as_ref(), &secrets)).await {
+            let shell = Shell { user, host: tokens::normal(host)?, may_prompt };
+            match Box::pin(check(&shell, &programs, cluster.as_ref(), &secrets)).await {
                 Ok(checked) => hosts.push((host, checked)),
                 Err(problem) => problems.extend([host, ": ", &problem, "\n"]),
             }
@@ -129,14 +129,14 @@ impl Removal<'_> {
 }
 
 async fn check(
-    session: &Session,
+    shell: &Shell,
     programs: &[Programs],
     cluster: Option<&StatusReport>,
     secrets: &[Secret],
 ) -> Result<Checked, String> {
-    let survey = survey(session, Path::new(tokens::PKI_DIR)).await.map_err(|it| it.to_string())?;
+    let survey = survey(shell, Path::new(tokens::PKI_DIR)).await.map_err(|it| it.to_string())?;
     // A member that has lost its state does not know that it is one.
-    let name = survey.configured_as.as_ref().unwrap_or(&session.host);
+    let name = survey.configured_as.as_ref().unwrap_or(&shell.host);
     if let Some(StatusReport { cluster, hosts, .. }) = cluster
         && hosts.iter().any(|it| bare(&it.host).eq_ignore_ascii_case(bare(name)))
     {
@@ -146,12 +146,12 @@ async fn check(
         !report.agents_lack_quorum() && report.converged && !report.has(&ProblemCode::HostLeaving)
     };
     let outside_of = cluster.filter(is_settled).and_then(|report| report.uuid.clone());
-    let (directory, host) = ((&survey.dir).into(), session.host.clone());
+    let (directory, host) = ((&survey.dir).into(), shell.host.clone());
     let secrets = secrets.to_vec();
     let request =
         UninstallRequest { programs: directory, host, outside_of, secrets, is_dry_run: true };
     let manager = &decide::select(&survey, programs)?.manager;
-    let prober = Prober::start(session, &survey.dir, Some(manager)).await;
+    let prober = Prober::start(shell, &survey.dir, Some(manager)).await;
     let mut prober = prober.map_err(|error| error.to_string())?;
     let problem = match ask(&mut prober, &request).await {
         Ok(_) if survey.installed.is_some_and(|it| it.is_packaged) => {

@@ -4,7 +4,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use spec::ClusterSpec;
 
-use super::{checks::agent_address, session::Session};
+use super::{checks::agent_address, shell::Shell};
 use crate::{
     connect::{self, context, options::TlsOptions, tunnel},
     outcome::Failure,
@@ -14,12 +14,12 @@ use crate::{
 const CONNECT_MAX: Duration = Duration::from_millis(2500);
 
 /// Selects a tunnel unless the agent port answers. A host without an agent answers by refusing.
-pub(super) async fn choose(spec: &ClusterSpec, session: &Session, has_agent: bool) {
-    let address = agent_address(spec, &session.host);
+pub(super) async fn choose(spec: &ClusterSpec, shell: &Shell, has_agent: bool) {
+    let address = agent_address(spec, &shell.host);
     let needs_tunnel = tls::resolver::connect_within(&address, CONNECT_MAX)
         .await
         .is_err_and(|error| has_agent || error.kind() != ErrorKind::ConnectionRefused);
-    tunnel::route(&address, needs_tunnel.then_some(session.user.as_str()));
+    tunnel::route(&address, needs_tunnel.then_some(shell.user.as_str()));
 }
 
 /// The problem, if the host needs a tunnel and does not provide one.

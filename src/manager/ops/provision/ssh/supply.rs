@@ -17,7 +17,7 @@ use super::{
     inspect::Host,
     installed::Binaries,
     programs::{Program, machine},
-    session::{COPY_MAX, Session},
+    shell::{COPY_MAX, Shell},
 };
 use crate::{
     connect,
@@ -47,7 +47,7 @@ pub(super) struct Supply<'a> {
     setup: Setup<'a>,
     recorded: &'a Digests,
     /// The hosts of the running cluster.
-    members: Vec<(Session, Binaries)>,
+    members: Vec<(Shell, Binaries)>,
 }
 
 impl<'a> Supply<'a> {
@@ -60,7 +60,7 @@ impl<'a> Supply<'a> {
             None => false,
         };
         let members = hosts.iter().filter(is_member);
-        let members = members.map(|it| (it.session.clone(), it.binaries.clone())).collect();
+        let members = members.map(|it| (it.shell.clone(), it.binaries.clone())).collect();
         Self { setup, recorded, members }
     }
 
@@ -136,7 +136,7 @@ impl<'a> Supply<'a> {
     async fn fetch(&self, path: &Path, architecture: &str) -> Result<Upload, String> {
         let (trusted, mut causes) = (self.trusted(path, architecture), Vec::new());
         for sha256 in &trusted {
-            let has_it = |it: &&(Session, Binaries)| it.1.sha256.get(path) == Some(sha256);
+            let has_it = |it: &&(Shell, Binaries)| it.1.sha256.get(path) == Some(sha256);
             let hosts = self.members.iter().filter(has_it).map(|it| Source::Host(&it.0));
             for source in hosts.chain(self.setup.backups.map(Source::Backups)) {
                 match source.read(path, sha256).await {
@@ -150,7 +150,7 @@ impl<'a> Supply<'a> {
             }
         }
         let file = shown(&self.recorded.file);
-        let has_other = |it: &(Session, Binaries)| {
+        let has_other = |it: &(Shell, Binaries)| {
             it.1.architecture == architecture && it.1.sha256.contains_key(path)
         };
         Err(if !causes.is_empty() {
@@ -184,9 +184,9 @@ impl<'a> Supply<'a> {
         {
             let hosts = BTreeSet::from_iter(applied.spec.nodes.into_iter().map(|it| it.host));
             for host in &hosts - known {
-                let session = Session { host, ..like.session.clone() };
-                if let Ok(binaries) = Binaries::list(spec, &session).await {
-                    self.members.push((session, binaries));
+                let shell = Shell { host, ..like.shell.clone() };
+                if let Ok(binaries) = Binaries::list(spec, &shell).await {
+                    self.members.push((shell, binaries));
                 }
             }
         }
@@ -201,13 +201,13 @@ fn report(host: &mut Host<'_>, path: &Path, cause: &str) {
         let advice = "To supply the file, pass `--copy FILE`, or copy it to the host";
         host.findings.problems.push(format!("{text}. {advice}"));
     } else {
-        let command = format!("etcd-manager apply --ssh {} --copy FILE", host.session.user);
+        let command = format!("etcd-manager apply --ssh {} --copy FILE", host.shell.user);
         host.findings.warnings.push(format!("{text}. Install it with `{command}`"));
     }
 }
 
 enum Source<'a> {
-    Host(&'a Session),
+    Host(&'a Shell),
     Backups(&'a Store),
 }
 
@@ -215,10 +215,10 @@ impl Source<'_> {
     /// Returns only content with this digest.
     async fn read(&self, path: &Path, sha256: &str) -> Result<Program, String> {
         let (name, bytes) = match self {
-            Self::Host(session) => {
+            Self::Host(shell) => {
                 let arguments = [&*path.to_string_lossy(), &BINARY_BYTES_MAX.to_string()];
-                let read = session.read(READ, &arguments, COPY_MAX).await;
-                (session.host.clone(), read.map_err(|it| it.to_string()))
+                let read = shell.read(READ, &arguments, COPY_MAX).await;
+                (shell.host.clone(), read.map_err(|it| it.to_string()))
             }
             Self::Backups(store) => {
                 let read = store.read_binary(path, sha256);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use super::{
     programs::Glibc,
-    session::{SCRIPT_MAX, Session, SshError},
+    shell::{SCRIPT_MAX, Shell, SshError},
 };
 
 /// Prints `survey KEY=VALUE` lines. `$1` is the path of the agent's certificate.
@@ -83,8 +83,8 @@ pub(super) struct Survey {
     pub(super) is_enrolled: bool,
 }
 
-pub(super) async fn survey(session: &Session, certificate: &Path) -> Result<Survey, SshError> {
-    let output = session.run(SCRIPT, &[&certificate.to_string_lossy()], &[], SCRIPT_MAX).await?;
+pub(super) async fn survey(shell: &Shell, certificate: &Path) -> Result<Survey, SshError> {
+    let output = shell.run(SCRIPT, &[&certificate.to_string_lossy()], &[], SCRIPT_MAX).await?;
     parse(&output).ok_or_else(|| {
         let advice = "Check that the account has a working shell, and becomes root";
         SshError::Script(format!("    the host did not report its state. {advice}"))

@@ -14,7 +14,7 @@ use super::{
     installed::Binaries,
     node_files,
     programs::Program,
-    session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
+    shell::{COPY_MAX, SCRIPT_MAX, Shell, SshError},
     survey::Survey,
     tarball,
 };
@@ -195,7 +195,7 @@ impl<'a> Transfer<'a> {
     pub(super) async fn plan(
         spec: &ClusterSpec,
         uploads: &'a [Upload],
-        session: &Session,
+        shell: &Shell,
         survey: &Survey,
         binaries: &Binaries,
         is_new: bool,
@@ -205,7 +205,7 @@ impl<'a> Transfer<'a> {
         let in_spec = files::expected(spec, None);
         let mut all = Vec::from_iter(uploads.iter().map(|it| (it.path.as_path(), it.kind)));
         all.retain(|(path, kind)| *kind == Kind::Credentials && !in_spec.contains_key(path));
-        all.extend(files::expected(spec, Some(&session.host)));
+        all.extend(files::expected(spec, Some(&shell.host)));
         for (path, kind) in all {
             let name = path.to_string_lossy();
             let mut program = None;
@@ -213,7 +213,7 @@ impl<'a> Transfer<'a> {
                 named.extend(in_spec.contains_key(path).then_some(upload));
                 let output = match kind {
                     Kind::Binary => binaries.sha256.get(path).cloned().unwrap_or_default(),
-                    _ => session.run(CHECKSUM, &[&name], &[], SCRIPT_MAX).await?,
+                    _ => shell.run(CHECKSUM, &[&name], &[], SCRIPT_MAX).await?,
                 };
                 let present = output.split_whitespace().next();
                 if present.is_some_and(|sum| sum != upload.content.sha256) {
@@ -222,19 +222,19 @@ impl<'a> Transfer<'a> {
                 if upload.is_needed(present)? {
                     transfer.copies.push((upload, present.map(str::to_owned)));
                     if kind == Kind::Binary {
-                        program = Some(try_binary(session, &survey.dir, upload).await?);
+                        program = Some(try_binary(shell, &survey.dir, upload).await?);
                     }
                 }
             }
             if program.is_none() && kind == Kind::Binary && is_new && spec.etcd_version.is_some() {
-                let output = session.run(VERSION, &[&name], &[], SCRIPT_MAX).await?;
+                let output = shell.run(VERSION, &[&name], &[], SCRIPT_MAX).await?;
                 program = versions::Program::from_version_output(&output);
             }
             program.map_or(Ok(()), |program| files::check_version(spec, path, program))?;
         }
-        for upload in node_files::select(spec, uploads, &session.host)? {
+        for upload in node_files::select(spec, uploads, &shell.host)? {
             let output =
-                session.run(CHECKSUM, &[&upload.path.to_string_lossy()], &[], SCRIPT_MAX).await?;
+                shell.run(CHECKSUM, &[&upload.path.to_string_lossy()], &[], SCRIPT_MAX).await?;
             let present = output.split_whitespace().next();
             if upload.is_needed(present)? {
                 transfer.copies.push((upload, present.map(str::to_owned)));
@@ -244,7 +244,7 @@ impl<'a> Transfer<'a> {
         transfer.has_secrets = transfer.copies.iter().any(|(it, _)| it.kind != Kind::Binary);
         // `join` writes the lists of a host that is not configured yet.
         if !named.is_empty() && survey.configured_as.is_some() {
-            let before = session.run(r#"cat "$1""#, &[CONFIG], &[], SCRIPT_MAX).await?;
+            let before = shell.run(r#"cat "$1""#, &[CONFIG], &[], SCRIPT_MAX).await?;
             let after = files::allow(&before, &named)?;
             named.retain(|it| it.kind != Kind::Binary);
             transfer.has_secrets |= files::allow(&before, &named)?.is_some();
@@ -255,39 +255,39 @@ impl<'a> Transfer<'a> {
     }
 
     /// Writes the new `agent.toml`, which the agent reads at its next start.
-    pub(super) async fn allow(&self, session: &Session) -> Result<(), SshError> {
+    pub(super) async fn allow(&self, shell: &Shell) -> Result<(), SshError> {
         let Some((config, before)) = &self.config else { return Ok(()) };
-        session.run(MARK_RESTART, &[], &[], SCRIPT_MAX).await?;
-        put(session, Path::new(CONFIG), config, ("644", ""), before).await
+        shell.run(MARK_RESTART, &[], &[], SCRIPT_MAX).await?;
+        put(shell, Path::new(CONFIG), config, ("644", ""), before).await
     }
 }
 
 /// Copies one element of [`Transfer::copies`]. `user` runs the nodes.
 pub(super) async fn copy(
-    session: &Session,
+    shell: &Shell,
     upload: &Upload,
     replaced: Option<&str>,
     user: Option<&str>,
 ) -> Result<(), SshError> {
     let mode = if upload.kind == Kind::Binary { "755" } else { "600" };
     let owner = user.filter(|_| matches!(upload.kind, Kind::NodeFile(_))).unwrap_or_default();
-    put(session, &upload.path, &upload.content, (mode, owner), replaced.unwrap_or_default()).await
+    put(shell, &upload.path, &upload.content, (mode, owner), replaced.unwrap_or_default()).await
 }
 
 async fn try_binary(
-    session: &Session,
+    shell: &Shell,
     dir: &str,
     upload: &Upload,
 ) -> Result<versions::Program, TransferError> {
     let Program { bytes, sha256 } = &upload.content;
     let arguments = [dir, &bytes.len().to_string(), sha256, &upload.path.to_string_lossy()];
-    let output = session.run(&format!("{STAGE}{TRY}"), &arguments, &[bytes], COPY_MAX).await?;
+    let output = shell.run(&format!("{STAGE}{TRY}"), &arguments, &[bytes], COPY_MAX).await?;
     let program = versions::Program::from_version_output(&output);
     Ok(program.ok_or_else(|| FileError::NotEtcd(upload.path.clone()))?)
 }
 
 async fn put(
-    session: &Session,
+    shell: &Shell,
     path: &Path,
     Program { bytes, sha256 }: &Program,
     (mode, owner): (&str, &str),
@@ -296,5 +296,5 @@ async fn put(
     let (dir, path) = (path.parent().unwrap_or(path).to_string_lossy(), path.to_string_lossy());
     let arguments = [&*dir, &*path, &bytes.len().to_string(), sha256, mode, replaced, owner];
     let script = format!("mkdir -p \"$1\"{STAGE}{PUT}");
-    session.run(&script, &arguments, &[bytes], COPY_MAX).await.map(drop)
+    shell.run(&script, &arguments, &[bytes], COPY_MAX).await.map(drop)
 }

@@ -53,7 +53,7 @@ pub(super) struct Verified {
     pub(super) bytes: u64,
 }
 
-pub(super) struct Session {
+pub(super) struct Copier {
     pub(super) source: SourceCluster,
     pub(super) workspace: Workspace,
     clock: Arc<dyn Clock>,
@@ -66,7 +66,7 @@ pub(super) struct Session {
     verified: Option<Verified>,
 }
 
-impl Session {
+impl Copier {
     /// The work directory must be locked.
     pub(super) fn open(
         source: SourceCluster,

@@ -57,7 +57,7 @@ pub(super) enum SshError {
 
 /// How to log in to one host.
 #[derive(Debug, Clone)]
-pub(super) struct Session {
+pub(super) struct Shell {
     pub(super) user: String,
     /// The host's name in the spec.
     pub(super) host: String,
@@ -65,7 +65,7 @@ pub(super) struct Session {
     pub(super) may_prompt: bool,
 }
 
-impl Session {
+impl Shell {
     /// The last arguments of `ssh`.
     fn arguments(&self, has_password: bool) -> [String; 3] {
         let remote = if self.user == "root" {
@@ -222,8 +222,8 @@ mod tests {
 
     use super::*;
 
-    fn session(user: &str, host: &str) -> Session {
-        Session { user: user.to_owned(), host: host.to_owned(), may_prompt: false }
+    fn shell(user: &str, host: &str) -> Shell {
+        Shell { user: user.to_owned(), host: host.to_owned(), may_prompt: false }
     }
 
     /// Runs the remote command in a local shell, as sshd would, between login and logout messages.
@@ -255,11 +255,11 @@ mod tests {
 
     #[test]
     fn the_host_is_never_an_option_and_only_other_users_need_sudo() {
-        let [separator, host, remote] = session("root", "[fd00::1]").arguments(true);
+        let [separator, host, remote] = shell("root", "[fd00::1]").arguments(true);
         assert_eq!([separator, host], ["--", "fd00::1"]);
         assert!(remote.starts_with("sh "));
-        assert!(session("ann", "a").arguments(false)[2].starts_with("sudo -n -- sh"));
-        assert!(session("ann", "a").arguments(true)[2].starts_with("sudo -S "));
+        assert!(shell("ann", "a").arguments(false)[2].starts_with("sudo -n -- sh"));
+        assert!(shell("ann", "a").arguments(true)[2].starts_with("sudo -S "));
         for bad in ["", "-oProxyCommand=x", "a b", "a;b"] {
             assert!(user_name(bad).is_err(), "{bad}");
         }
@@ -272,7 +272,7 @@ mod tests {
                 (ExitStatus::from_raw(code << 8), b"\xff\nLog in as ann.".into());
             let output = Output { status, stdout, stderr: vec![] };
             assert_eq!(own_output(&output), None);
-            assert!(session("root", "a").explain(&output).to_string().ends_with("Log in as ann."));
+            assert!(shell("root", "a").explain(&output).to_string().ends_with("Log in as ann."));
         }
     }
 
@@ -280,7 +280,7 @@ mod tests {
     fn failures_are_classified() {
         let explain = |code: i32, stderr: &str| {
             let status = ExitStatus::from_raw(code << 8);
-            session("ann", "a").explain(&Output {
+            shell("ann", "a").explain(&Output {
                 status,
                 stdout: START.into(),
                 stderr: stderr.into(),
