@@ -7,7 +7,6 @@ use ops::{
     ca_archive,
     certificates::{self, Contact},
     connect::{self, CurrentSpec, applied_files, old_agent, options::AgentOptions},
-    environment::Environment,
     invocation::Invocation,
     outcome::{Failure, NO_QUORUM, OK, Outcome, REFUSED},
     planning::{RenderedPlan, plan_of, source},
@@ -25,7 +24,7 @@ use crate::{
     certificates::names,
     options::TIMEOUT_DEFAULT,
     removed_users::withdraw_access,
-    ui::{Ui, confirm},
+    ui::{Session, Ui, confirm},
 };
 
 const DEPARTURE_MAX: Duration = Duration::from_secs(15);
@@ -68,13 +67,12 @@ pub(crate) async fn current(
 pub(crate) async fn apply_loaded(
     loaded: Loaded,
     how: ApplySettings<'_>,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     pending_rebuild::check_none(&loaded.spec, &*environment.disk)?;
-    Box::pin(enrol::complete(&loaded.spec, how.agent_options, environment, ui)).await?;
-    let mut agent =
-        connect::find_or_start_agent(&loaded.spec, how.agent_options, environment).await?;
+    Box::pin(enrol::complete(&loaded.spec, how.agent_options, session)).await?;
+    let mut agent = session.find_or_start_agent(&loaded.spec, how.agent_options).await?;
     let hello = agent.hello(HelloRequest {}).await?.into_inner();
     if hello.version != control::build_name() {
         let advice = if hello.host.is_empty() {
@@ -82,7 +80,7 @@ pub(crate) async fn apply_loaded(
         } else {
             "Upgrade the older one (docs/handbook/upgrades.md)"
         };
-        ui.error(&format!(
+        session.error(&format!(
             "the agent (pid {}) is version {}, but this program is {}. {advice}",
             hello.pid,
             hello.version,
@@ -99,13 +97,13 @@ pub(crate) async fn apply_loaded(
     let applied = connect::applied_spec(&mut agent, "").await?;
     let (compared, contact) = if let Some(it) = &applied {
         // A plain apply must not end the way back to an earlier build.
-        (confirm::before_apply(&mut agent, it, &loaded, ui).await?, Contact::Reading)
+        (confirm::before_apply(&mut agent, it, &loaded, session).await?, Contact::Reading)
     } else {
-        confirm::before_first_apply(&mut agent, &loaded, ui).await?;
+        confirm::before_first_apply(&mut agent, &loaded, session).await?;
         (None, Contact::Changing)
     };
     applied_files::remember(&loaded, applied.as_ref());
-    let is_edit = ui.edited_spec.as_ref() == Some(&loaded.digest);
+    let is_edit = session.edited_spec.as_ref() == Some(&loaded.digest);
     let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
     let request = ApplyRequest {
         source: source(&loaded),
@@ -116,24 +114,24 @@ pub(crate) async fn apply_loaded(
         deadline_ms: how.deadline.map_or(0, base::millis),
         now: how.now,
     };
-    ui.cluster.clone_from(&loaded.spec.name);
+    session.cluster.clone_from(&loaded.spec.name);
     let lines = agent.apply(reviewed(request)).await?.into_inner();
-    let outcome = ui.follow_apply(lines, how.output).await?;
+    let outcome = session.follow_apply(lines, how.output).await?;
     if outcome.code() == OK {
         connect::refresh_context(&mut agent).await;
         if let Some(before) = &applied
-            && let Err(failure) =
-                Box::pin(names::update(before, &loaded.spec, environment, ui)).await
+            && let Err(failure) = Box::pin(names::update(before, &loaded.spec, session)).await
         {
-            ui.warning(&format!("the hosts' certificates may not match `extra-names`: {}\nFix the cause, then run `etcd-manager apply` again", failure.text));
+            session.warning(&format!("the hosts' certificates may not match `extra-names`: {}\nFix the cause, then run `etcd-manager apply` again", failure.text));
         }
-        Box::pin(certificates::register(&mut agent, &loaded.spec.source, contact, environment, ui))
+        Box::pin(certificates::register(&mut agent, &loaded.spec.source, contact, session)).await;
+        Box::pin(ca_archive::send::update(&mut agent, &loaded.spec, session)).await;
+        Box::pin(digests::record_reported(&mut agent, &loaded.spec, &*environment.disk, session))
             .await;
-        Box::pin(ca_archive::send::update(&mut agent, &loaded.spec, environment, ui)).await;
-        Box::pin(digests::record_reported(&mut agent, &loaded.spec, &*environment.disk, ui)).await;
         // `user remove` and `user rotate` do that themselves, and also know the local files.
         if let Some(before) = applied.as_ref().filter(|_| !is_edit) {
-            Box::pin(withdraw_access(&mut agent, before, &loaded.spec, how.output, ui)).await?;
+            Box::pin(withdraw_access(&mut agent, before, &loaded.spec, how.output, session))
+                .await?;
         }
     }
     old_agent::check(&mut agent, &loaded.spec, outcome).await
@@ -172,10 +170,9 @@ pub(crate) async fn preview(
     loaded: &Loaded,
     setup: Setup<'_>,
     exit_code: bool,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
-    let planned = plan_with_hosts(loaded, setup, environment, ui).await;
+    let planned = plan_with_hosts(loaded, setup, session).await;
     let mut verdict = Ok(());
     // An outdated spec may be the cause of a refusal.
     if planned.as_ref().map_or_else(|failure| failure.code == REFUSED, |(_, plan)| plan.is_some())
@@ -184,7 +181,7 @@ pub(crate) async fn preview(
     {
         let plan = planned.as_ref().ok().and_then(|(_, plan)| plan.as_ref());
         let view = plan.map_or_default(RenderedPlan::view);
-        verdict = confirm::check_outdated(&applied, loaded, &view, ui);
+        verdict = confirm::check_outdated(&applied, loaded, &view, session);
         if exit_code && applied.has_leader == Some(false) {
             let text = "the agents have no quorum, so this plan may be outdated\n\
                 For the next step, run `etcd-manager status`";
@@ -192,13 +189,12 @@ pub(crate) async fn preview(
         }
     }
     if let (Err(_), Err(failure)) = (&planned, &verdict) {
-        ui.error(&failure.text);
+        session.error(&failure.text);
     }
     let (prepared, plan) = planned?;
     let shown = match (setup.output, &plan) {
-        (Output::Text, Some(plan)) => {
-            Invocation::over_ssh(&loaded.spec.name).complete_quoted(&plan.text_for(ui))
-        }
+        (Output::Text, Some(plan)) => Invocation::over_ssh(&loaded.spec.name)
+            .complete_quoted(&plan.text_for(session.is_verbose())),
         (Output::Text, None) => NOT_PLANNED.to_owned(),
         (Output::Json, Some(plan)) if prepared.hosts.is_empty() => plan.json.clone(),
         (Output::Json, _) => {
@@ -206,12 +202,12 @@ pub(crate) async fn preview(
             serde_json::json!({ "hosts": prepared.hosts, "plan": plan }).to_string()
         }
     };
-    ui.line(shown.trim_end());
+    session.line(shown.trim_end());
     for note in loaded.spec.placement_notes() {
         let note = format!("note: {note}");
         match setup.output {
-            Output::Text => ui.line(&note),
-            Output::Json => ui.error(&note),
+            Output::Text => session.line(&note),
+            Output::Json => session.error(&note),
         }
     }
     verdict?;
@@ -226,7 +222,7 @@ pub(crate) async fn preview(
         let advice =
             format!(" To apply only to that revision, pass `--expect {revision}` to `apply`.");
         let advice = if has_changes { advice.as_str() } else { "" };
-        ui.line(&format!("\nCompared with spec revision {revision}.{advice}"));
+        session.line(&format!("\nCompared with spec revision {revision}.{advice}"));
     }
     Ok(if exit_code && has_changes { Outcome::Changes } else { Outcome::Done })
 }
@@ -235,15 +231,14 @@ pub(crate) async fn preview(
 pub(crate) async fn plan_with_hosts(
     loaded: &Loaded,
     setup: Setup<'_>,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(Prepared, Option<RenderedPlan>), Failure> {
     let setup = Setup { is_dry_run: true, ..setup };
-    let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
+    let prepared = Box::pin(ssh::prepare(setup, session)).await?;
     if prepared.lacks_agents() || prepared.lacks_secrets() {
         return Ok((prepared, None));
     }
-    let plan = plan_of(loaded, setup.agent_options, environment).await;
+    let plan = plan_of(loaded, setup.agent_options, &session.environment).await;
     // The agents plan for a missing binary only in an upgrade.
     let is_planned = plan.as_ref().is_ok_and(|it| !it.view().missing_binaries.is_empty());
     if prepared.lacks_files() && !is_planned {

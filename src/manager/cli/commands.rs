@@ -56,12 +56,9 @@ mod version;
 
 use clap::{FromArgMatches, Subcommand};
 use futures::future::LocalBoxFuture;
-use ops::{
-    environment::Environment,
-    outcome::{Failure, Outcome, USAGE},
-};
+use ops::outcome::{Failure, Outcome, USAGE};
 
-use crate::ui::Ui;
+use crate::ui::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -285,79 +282,75 @@ pub(crate) enum Command {
     Version(version::Version),
 }
 
-pub(crate) async fn dispatch(
-    command: Command,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn dispatch(command: Command, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     match command {
-        Command::Init(it) => Box::pin(init::run(&it, environment, ui)).await,
-        Command::Join(it) => Box::pin(join::run(&it, environment, ui)).await,
-        Command::Token(it) => Box::pin(token::run(&it, environment, ui)).await,
-        Command::Apply(it) => apply::run(&it, environment, ui).await,
-        Command::Adopt(it) => adopt::run(&it, environment, ui).await,
-        Command::Migrate(it) => Box::pin(migrate::run(it, environment, ui)).await,
-        Command::MigrateV2(it) => Box::pin(migrate_v2::run(it, environment, ui)).await,
-        Command::Rescue(it) => Box::pin(rescue::run(it, environment, ui)).await,
-        Command::Plan(it) => plan::run(&it, environment, ui).await,
-        Command::Check(it) => check::run(&it, environment, ui),
-        Command::Explain(it) => explain::run(&it, &environment.manual, ui),
-        Command::Spec(it) => spec::run(&it, ui).await,
-        Command::Edit(it) => Box::pin(edit::run(&it, environment, ui)).await,
-        Command::Status(it) => status::run(&it, environment, ui).await,
-        Command::Clients(it) => Box::pin(clients::run(&it, ui)).await,
-        Command::Top(it) => Box::pin(top::run(&it, environment, ui)).await,
-        Command::Dashboard(it) => Box::pin(dashboard::run(&it, environment, ui)).await,
-        Command::Doctor(it) => doctor::run(&it, environment, ui).await,
-        Command::SupportBundle(it) => support_bundle::run(&it, environment, ui).await,
-        Command::Context(it) => context::run(&it, ui).await,
-        Command::Env(it) => env::run(&it, environment, ui).await,
-        Command::Flags(it) => flags::run(&it, environment, ui).await,
-        Command::Logs(it) => logs::run(&it, ui).await,
-        Command::Restart(it) => restart::run(&it, environment, ui).await,
-        Command::Leader(it) => leader::run(&it, ui).await,
-        Command::Stop(it) => stop::run(&it, environment, ui).await,
-        Command::Start(it) => start::run(&it, environment, ui).await,
-        Command::Drain(it) => Box::pin(drain::run(&it, environment, ui)).await,
-        Command::Undrain(it) => Box::pin(drain::undrain(&it, environment, ui)).await,
-        Command::Pause(it) => pause::run(&it, environment, ui).await,
-        Command::Resume(it) => resume::run(&it, environment, ui).await,
-        Command::Events(it) => events::run(&it, environment, ui).await,
-        Command::Endpoints(it) => endpoints::run(&it, environment, ui).await,
-        Command::Ctl(it) => ctl::run(&it, environment, ui).await,
-        Command::Member(it) => Box::pin(member::run(it, environment, ui)).await,
-        Command::User(it) => Box::pin(user::run(&it, environment, ui)).await,
-        Command::Offboard(it) => Box::pin(offboard::run(&it, run_step, environment, ui)).await,
-        Command::Readdress(it) => Box::pin(readdress::run(&it, environment, ui)).await,
-        Command::Destroy(it) => destroy::run(&it, environment, ui).await,
-        Command::Eject(it) => Box::pin(eject::run(&it, environment, ui)).await,
-        Command::Uninstall(it) => Box::pin(uninstall::run(it, environment, ui)).await,
-        Command::Recover(it) => recover::run(&it, environment, ui).await,
-        Command::Control(it) => Box::pin(control::run(&it, environment, ui)).await,
-        Command::Report(it) => report::run(&it, ui).await,
-        Command::Backup(it) => backup::run(&it, environment, ui).await,
-        Command::Restore(it) => Box::pin(restore::run(*it, environment, ui)).await,
-        Command::History(it) => Box::pin(history::run(&it, environment, ui)).await,
-        Command::Defrag(it) => defrag::run(&it, ui).await,
-        Command::Archives(it) => archives::run(&it, environment, ui).await,
-        Command::Agent(it) if it.instead.check => agent::check(&it, environment, ui),
+        Command::Init(it) => Box::pin(init::run(&it, session)).await,
+        Command::Join(it) => Box::pin(join::run(&it, session)).await,
+        Command::Token(it) => Box::pin(token::run(&it, session)).await,
+        Command::Apply(it) => apply::run(&it, session).await,
+        Command::Adopt(it) => adopt::run(&it, session).await,
+        Command::Migrate(it) => Box::pin(migrate::run(it, session)).await,
+        Command::MigrateV2(it) => Box::pin(migrate_v2::run(it, session)).await,
+        Command::Rescue(it) => Box::pin(rescue::run(it, session)).await,
+        Command::Plan(it) => plan::run(&it, session).await,
+        Command::Check(it) => check::run(&it, session),
+        Command::Explain(it) => explain::run(&it, &environment.manual, session),
+        Command::Spec(it) => spec::run(&it, session).await,
+        Command::Edit(it) => Box::pin(edit::run(&it, session)).await,
+        Command::Status(it) => status::run(&it, session).await,
+        Command::Clients(it) => Box::pin(clients::run(&it, session)).await,
+        Command::Top(it) => Box::pin(top::run(&it, session)).await,
+        Command::Dashboard(it) => Box::pin(dashboard::run(&it, session)).await,
+        Command::Doctor(it) => doctor::run(&it, session).await,
+        Command::SupportBundle(it) => support_bundle::run(&it, session).await,
+        Command::Context(it) => context::run(&it, session).await,
+        Command::Env(it) => env::run(&it, session).await,
+        Command::Flags(it) => flags::run(&it, session).await,
+        Command::Logs(it) => logs::run(&it, session).await,
+        Command::Restart(it) => restart::run(&it, session).await,
+        Command::Leader(it) => leader::run(&it, session).await,
+        Command::Stop(it) => stop::run(&it, session).await,
+        Command::Start(it) => start::run(&it, session).await,
+        Command::Drain(it) => Box::pin(drain::run(&it, session)).await,
+        Command::Undrain(it) => Box::pin(drain::undrain(&it, session)).await,
+        Command::Pause(it) => pause::run(&it, session).await,
+        Command::Resume(it) => resume::run(&it, session).await,
+        Command::Events(it) => events::run(&it, session).await,
+        Command::Endpoints(it) => endpoints::run(&it, session).await,
+        Command::Ctl(it) => ctl::run(&it, session).await,
+        Command::Member(it) => Box::pin(member::run(it, session)).await,
+        Command::User(it) => Box::pin(user::run(&it, session)).await,
+        Command::Offboard(it) => Box::pin(offboard::run(&it, run_step, session)).await,
+        Command::Readdress(it) => Box::pin(readdress::run(&it, session)).await,
+        Command::Destroy(it) => destroy::run(&it, session).await,
+        Command::Eject(it) => Box::pin(eject::run(&it, session)).await,
+        Command::Uninstall(it) => Box::pin(uninstall::run(it, session)).await,
+        Command::Recover(it) => recover::run(&it, session).await,
+        Command::Control(it) => Box::pin(control::run(&it, session)).await,
+        Command::Report(it) => report::run(&it, session).await,
+        Command::Backup(it) => backup::run(&it, session).await,
+        Command::Restore(it) => Box::pin(restore::run(*it, session)).await,
+        Command::History(it) => Box::pin(history::run(&it, session)).await,
+        Command::Defrag(it) => defrag::run(&it, session).await,
+        Command::Archives(it) => archives::run(&it, session).await,
+        Command::Agent(it) if it.instead.check => agent::check(&it, session),
         Command::Agent(it) => agent::run(&it, environment).await,
-        Command::Pki(it) => pki::run(&it, environment, ui).await,
-        Command::Version(it) => version::run(&it, ui).await,
+        Command::Pki(it) => pki::run(&it, session).await,
+        Command::Version(it) => version::run(&it, session).await,
     }
 }
 
 /// Runs a command line, without the program's name, as a step of another command.
 fn run_step<'a>(
     words: Vec<String>,
-    environment: &'a Environment,
-    ui: &'a mut Ui,
+    session: &'a mut Session,
 ) -> LocalBoxFuture<'a, Result<Outcome, Failure>> {
     Box::pin(async move {
         let program = Command::augment_subcommands(clap::Command::new("etcd-manager"));
         let matches = program.no_binary_name(true).try_get_matches_from(words);
         let command = matches.and_then(|it| Command::from_arg_matches(&it));
         let command = command.map_err(|error| Failure::new(USAGE, error.to_string()))?;
-        Box::pin(dispatch(command, environment, ui)).await
+        Box::pin(dispatch(command, session)).await
     })
 }

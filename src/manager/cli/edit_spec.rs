@@ -6,7 +6,6 @@ use clap::Args;
 use ops::{
     ca_archive::send::added_recipient,
     connect::{self, CurrentSpec, applied_files, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
     planning,
     provision::ssh::Setup,
@@ -19,7 +18,7 @@ use wire::agentpb::SpecResponse;
 use crate::{
     apply_spec::{self, ApplySettings},
     options::RequestArgs,
-    ui::{Ui, confirm},
+    ui::{Session, Ui, confirm},
 };
 
 /// The options shared by the commands that edit the spec.
@@ -91,8 +90,7 @@ impl Base {
         after: Loaded,
         how: &EditArgs,
         timeout: Option<Duration>,
-        environment: &Environment,
-        ui: &mut Ui,
+        session: &mut Session,
     ) -> Result<(Result<Outcome, Failure>, bool), Failure> {
         let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
         let how = ApplySettings {
@@ -104,8 +102,8 @@ impl Base {
             now: how.now,
         };
         let text = after.text.clone();
-        confirm::allow_edit(&after, ui);
-        let ended = apply_spec::apply_loaded(after, how, environment, ui).await;
+        confirm::allow_edit(&after, session);
+        let ended = apply_spec::apply_loaded(after, how, session).await;
         let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
         let Some(own) = self.own.as_ref().filter(|own| own.text != text) else {
             return Ok((ended, false));
@@ -114,7 +112,7 @@ impl Base {
             code == REFUSED && is_overtaken(own, &text, self.revision, agent_options).await;
         if reverts {
             write(file, &text, &own.text)?;
-            ui.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
+            session.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
         }
         Ok((ended, !reverts))
     }
@@ -220,15 +218,14 @@ pub(crate) async fn dry_run(
     diff: &str,
     after: &Loaded,
     setup: Setup<'_>,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
-    let (prepared, plan) = apply_spec::plan_with_hosts(after, setup, environment, ui).await?;
+    let (prepared, plan) = apply_spec::plan_with_hosts(after, setup, session).await?;
     match setup.output {
         Output::Text => {
-            show(diff, setup.output, ui);
-            let text = plan.as_ref().map(|plan| plan.text_for(ui));
-            ui.line(text.as_deref().unwrap_or(apply_spec::NOT_PLANNED));
+            show(diff, setup.output, session);
+            let text = plan.as_ref().map(|plan| plan.text_for(session.is_verbose()));
+            session.line(text.as_deref().unwrap_or(apply_spec::NOT_PLANNED));
         }
         Output::Json => {
             let plan = plan.as_ref().map(planning::RenderedPlan::value).transpose()?;
@@ -236,7 +233,7 @@ pub(crate) async fn dry_run(
             if !prepared.hosts.is_empty() {
                 json["hosts"] = serde_json::json!(prepared.hosts);
             }
-            ui.line(&json.to_string());
+            session.line(&json.to_string());
         }
     }
     Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))

@@ -4,14 +4,16 @@ use std::path::Path;
 
 use ops::{
     connect::{self, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, Outcome},
 };
 use spec::Loaded;
 use tonic::transport::Channel;
 use wire::agentpb::{PauseRequest, SpecResponse, agent_client::AgentClient};
 
-use crate::{options::RequestArgs, ui::Ui};
+use crate::{
+    options::RequestArgs,
+    ui::{Session, Ui},
+};
 
 const NO_APPLIED_SPEC: &str = "no spec has been applied yet";
 
@@ -25,14 +27,13 @@ pub(crate) async fn require_applied(
 pub(crate) async fn pause(
     request: PauseRequest,
     request_args: &RequestArgs,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let mut agent =
-        agent_to_ask(&request_args.spec.file, &request_args.agent_options, environment, ui).await?;
+        agent_to_ask(&request_args.spec.file, &request_args.agent_options, session).await?;
     let request = PauseRequest { timeout_ms: request_args.timeout_ms(), ..request };
     let lines = agent.pause(request).await?.into_inner();
-    ui.follow(lines, request_args.output).await
+    session.follow(lines, request_args.output).await
 }
 
 /// Finds or starts the agent of the spec's cluster. If the spec file is missing, uses `--agent` or
@@ -40,15 +41,14 @@ pub(crate) async fn pause(
 pub(crate) async fn agent_to_ask(
     file: &Path,
     agent_options: &AgentOptions,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<AgentClient<Channel>, Failure> {
     if let Some(agent) = connect::known_agent(file, agent_options).await? {
         return Ok(agent);
     }
-    let loaded = load(file, ui)?;
-    ui.cluster.clone_from(&loaded.spec.name);
-    connect::find_or_start_agent(&loaded.spec, agent_options, environment).await
+    let loaded = load(file, session)?;
+    session.cluster.clone_from(&loaded.spec.name);
+    session.find_or_start_agent(&loaded.spec, agent_options).await
 }
 
 /// Loads the spec and prints its warnings.

@@ -21,7 +21,7 @@ use crate::{
     },
     local_audit,
     options::{endpoints, offline_key, selection, sudo_password},
-    ui::{Ui, UiOptions, text::invocation_for},
+    ui::{Session, Ui, UiOptions, text::invocation_for},
 };
 
 /// Runs one command; returns its exit code (docs/commands/exit-codes.md).
@@ -51,7 +51,8 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
         }
     };
     let options = UiOptions { is_verbose: parsed.verbose, assumes_yes: parsed.yes };
-    let mut ui = Ui::with_options(options, environment.manual.clone());
+    let ui = Ui::with_options(options, environment.manual.clone());
+    let session = &mut Session::new(environment.clone(), ui);
     let selected = selection::check_selection(&command(), &matches);
     // A monitoring plugin has its own exit statuses, and prints nothing but its result.
     if let Command::Status(options) = &parsed.command
@@ -62,14 +63,14 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
         return print_plugin_output(&checked.unwrap_or_else(|it| PluginOutput::unknown(&it.text)));
     }
     if let Err(failure) = selected {
-        ui.error(&failure.text);
+        session.error(&failure.text);
         return failure.code;
     }
     connect::on_removed_host(|note| Ui::new().error(note));
     if !matches!(parsed.command, Command::Agent(_) | Command::Pki(_) | Command::Rescue(_))
         && !endpoints::is_selected(&matches)
     {
-        pki::operator::refresh(environment, &mut ui);
+        pki::operator::refresh(session);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .thread_name(agent::BLOCKING_THREAD)
@@ -77,7 +78,7 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
         .build();
     let done = match runtime {
         Ok(runtime) => {
-            let done = runtime.block_on(audited(parsed.command, &matches, environment, &mut ui));
+            let done = runtime.block_on(audited(parsed.command, &matches, session));
             // Do not wait for background threads such as file watchers.
             runtime.shutdown_background();
             done
@@ -86,9 +87,9 @@ pub fn run(arguments: &[OsString], environment: &Environment) -> u8 {
     };
     connect::multiplex::close_all();
     if let Err(failure) = &done {
-        print_failure(failure, &matches, &mut ui);
+        print_failure(failure, &matches, session);
     }
-    ui.offer_cited_page();
+    session.offer_cited_page();
     exit_status(&done)
 }
 
@@ -120,19 +121,18 @@ fn print_plugin_output(output: &PluginOutput) -> u8 {
 async fn audited(
     command: Command,
     matches: &ArgMatches,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
-    sudo_password::select(matches, ui.can_ask())?;
+    sudo_password::select(matches, session.can_ask())?;
     offline_key::ignore_secrets(matches);
-    let environment = &Box::pin(offline_key::environment(matches, environment, ui)).await?;
+    Box::pin(offline_key::provide(matches, session)).await?;
     let audited = match local_audit::describe(matches) {
-        Some((name, details)) => Some(Audited::start(None, name, details, environment, ui).await),
+        Some((name, details)) => Some(Audited::start(None, name, details, session).await),
         None => None,
     };
-    let result = Box::pin(dispatch(command, environment, ui)).await;
+    let result = Box::pin(dispatch(command, session)).await;
     if let Some(audited) = audited {
-        audited.end(exit_status(&result), "", ui).await;
+        audited.end(exit_status(&result), "", session).await;
     }
     result
 }

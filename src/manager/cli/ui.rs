@@ -34,6 +34,9 @@ const LIVE_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between progress updates that each print a line.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A command's environment and terminal.
+pub(crate) type Session = ops::session::Session<Ui>;
+
 /// The global options `--verbose` and `--yes`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UiOptions {

@@ -7,7 +7,7 @@ pub(crate) mod program;
 use std::{collections::BTreeMap, fs::File, path::Path};
 
 use ops::{
-    connect::{self, options::AgentOptions, recorded_lineage},
+    connect::{self, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, USAGE},
 };
@@ -20,6 +20,7 @@ use uuid::Uuid;
 use wire::agentpb::agent_client::AgentClient;
 
 use self::identity::{Available, Situation};
+use crate::ui::Session;
 
 /// etcdctl's TLS variables, in the order of [`TlsFiles`].
 pub(crate) const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
@@ -53,9 +54,9 @@ pub(crate) async fn or_find(
 pub(crate) async fn lineage(
     spec: &ClusterSpec,
     agent: Option<AgentClient<Channel>>,
-    environment: &Environment,
+    session: &Session,
 ) -> Result<Lineage, Failure> {
-    let recorded = recorded_lineage(spec, agent, environment).await?;
+    let recorded = session.recorded_lineage(spec, agent).await?;
     Ok(recorded.unwrap_or_else(|| Lineage::first(spec, Uuid::nil())))
 }
 

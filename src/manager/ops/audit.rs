@@ -13,7 +13,7 @@ use crate::{
     connect::{self, options::AgentOptions},
     environment::Environment,
     outcome::{BAD_SPEC, Failure, HELD, OK, Outcome, REFUSED, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// The timeout for finding an agent, and for each report.
@@ -21,10 +21,9 @@ const AGENT_MAX: Duration = Duration::from_secs(5);
 
 /// An operation whose start has been recorded.
 #[derive(Debug)]
-pub struct Audited<'a> {
+pub struct Audited {
     agent: Option<Box<AgentClient<Channel>>>,
     record: Record,
-    environment: &'a Environment,
 }
 
 /// The agent to report to, for a command that also works without one.
@@ -37,17 +36,16 @@ pub fn exit_status(result: &Result<Outcome, Failure>) -> u8 {
     result.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code())
 }
 
-impl<'a> Audited<'a> {
+impl Audited {
     pub async fn start(
         agent: Option<AgentClient<Channel>>,
         operation: &str,
         details: String,
-        environment: &'a Environment,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Self {
         let record = Record { reported: true, ..Record::started(operation, details) };
-        let mut audited = Self { agent: agent.map(Box::new), record, environment };
-        Box::pin(audited.write(reporter)).await;
+        let mut audited = Self { agent: agent.map(Box::new), record };
+        Box::pin(audited.write(session)).await;
         audited
     }
 
@@ -57,7 +55,7 @@ impl<'a> Audited<'a> {
     }
 
     /// Records the result. `summary` must not be an error message, because those can quote secrets.
-    pub async fn end(mut self, exit_status: u8, summary: &str, reporter: &mut dyn Reporter) {
+    pub async fn end(mut self, exit_status: u8, summary: &str, session: &mut Session) {
         let outcome = match exit_status {
             OK => "done",
             USAGE | BAD_SPEC | REFUSED => "refused",
@@ -67,10 +65,10 @@ impl<'a> Audited<'a> {
         let separator = if summary.is_empty() { "" } else { ", " };
         self.record.outcome = outcome.to_owned();
         self.record.result = format!("{summary}{separator}exit status {exit_status}");
-        Box::pin(self.write(reporter)).await;
+        Box::pin(self.write(session)).await;
     }
 
-    async fn write(&mut self, reporter: &mut dyn Reporter) {
+    async fn write(&mut self, session: &mut Session) {
         let Record { id, operation, details, outcome, result, .. } = self.record.clone();
         let report = ReportOperationRequest { id, operation, details, outcome, result };
         if let Some(agent) = &mut self.agent
@@ -80,24 +78,24 @@ impl<'a> Audited<'a> {
         }
         let contexts = connect::context::path();
         if let Some(parent) = contexts.as_deref().and_then(Path::parent)
-            && let Err(error) = self.write_locally(parent)
+            && let Err(error) = self.write_locally(parent, &session.environment)
         {
-            reporter.warning(&format!(
+            session.warning(&format!(
                 "cannot write the audit log in {}: {error}",
                 parent.join(DIRECTORY).display()
             ));
         }
     }
 
-    fn write_locally(&self, parent: &Path) -> io::Result<()> {
+    fn write_locally(&self, parent: &Path, environment: &Environment) -> io::Result<()> {
         let uid = Uid::effective();
         if connect::applied_files::is_foreign(parent) {
             return Err(io::Error::other("the directory belongs to another user"));
         }
-        self.environment.disk.create_dir_all(parent)?;
+        environment.disk.create_dir_all(parent)?;
         let user = User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |it| it.name);
         let record = Record { requester: format!("user {user}"), ..self.record.clone() };
-        let line = record.into_line(self.environment.clock.wall());
+        let line = record.into_line(environment.clock.wall());
         Log::Operations.append(&parent.join(DIRECTORY), &line)
     }
 }

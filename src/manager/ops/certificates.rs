@@ -14,7 +14,7 @@ use tls::authority;
 use tonic::transport::Channel;
 use wire::agentpb::{CertificatesRequest, CertificatesResponse, agent_client::AgentClient};
 
-use crate::{connect::context, environment::Environment, reporter::Reporter};
+use crate::{connect::context, session::Session};
 
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The most records in one call, and so in one control entry.
@@ -63,8 +63,7 @@ pub async fn register(
     agent: &mut AgentClient<Channel>,
     spec_file: &Path,
     contact: Contact,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Option<Ledger> {
     let dirs = local_dirs(spec_file);
     if dirs.is_empty() {
@@ -72,8 +71,9 @@ pub async fn register(
     }
     let answer = call(agent, &[], contact).await.ok()?;
     let dir = dirs.iter().find(|dir| is_trusted(dir, &answer))?;
+    let environment = session.environment();
     let mut note = |error: &dyn std::error::Error| {
-        reporter.note(&format!("cannot register the certificates in {}: {error}", dir.display()));
+        session.note(&format!("cannot register the certificates in {}: {error}", dir.display()));
     };
     let mut ledger = Ledger::read(&*environment.disk, dir).inspect_err(|error| note(error)).ok()?;
     let now_ms = base::unix_ms(environment.clock.wall());
@@ -88,18 +88,15 @@ pub async fn register_and_update(
     agent: &mut AgentClient<Channel>,
     report: &mut StatusReport,
     spec_file: &Path,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) {
     if report.members.is_empty() || report.agents_lack_quorum() {
         return;
     }
-    let Some(ledger) =
-        Box::pin(register(agent, spec_file, Contact::Reading, environment, reporter)).await
-    else {
+    let Some(ledger) = Box::pin(register(agent, spec_file, Contact::Reading, session)).await else {
         return;
     };
-    let now_ms = base::unix_ms(environment.clock.wall());
+    let now_ms = base::unix_ms(session.environment.clock.wall());
     let mut all = ClientCertificateReport::list(ledger.unrevoked(), now_ms);
     // An old copy of the PKI directory does not know the certificates of a newer CA.
     for reported in &report.client_certificates {

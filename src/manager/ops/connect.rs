@@ -58,8 +58,8 @@ use self::{
     start::start,
 };
 use crate::{
-    environment::Environment,
     outcome::{Failure, NO_AGENT},
+    session::Session,
 };
 
 /// Timeout when checking that a host named by `--lost` does not answer.
@@ -167,18 +167,6 @@ pub async fn agent_in(state_dir: &Path) -> Option<(AgentClient<Channel>, String)
     on_socket(state_dir.join(SOCKET)).await.map(|link| (link.agent, link.host))
 }
 
-/// Connects to the agent with this state directory, and starts it if necessary.
-pub async fn start_agent(
-    state_dir: &Path,
-    environment: &Environment,
-    pid_file: Option<&str>,
-) -> Result<AgentClient<Channel>, Failure> {
-    match agent_in(state_dir).await {
-        Some((agent, _)) => Ok(agent),
-        None => start(state_dir, environment, pid_file).await,
-    }
-}
-
 /// Connects to every agent that listens on a Unix socket on this machine.
 pub async fn agents_here() -> Vec<AgentClient<Channel>> {
     let table = fs::read_to_string(SOCKETS).unwrap_or_default();
@@ -214,31 +202,6 @@ pub async fn answering(
     Some(format!("{host} is not lost: its agent answers from this machine"))
 }
 
-/// Connects to an agent. Starts one if none answers and all nodes are on this machine.
-pub async fn find_or_start_agent(
-    spec: &ClusterSpec,
-    agent_options: &AgentOptions,
-    environment: &Environment,
-) -> Result<AgentClient<Channel>, Failure> {
-    find_or_start_service(spec, agent_options, environment, None).await
-}
-
-/// Like [`find_or_start_agent`]. A new agent writes its PID to `pid_file` for the init system.
-pub async fn find_or_start_service(
-    spec: &ClusterSpec,
-    agent_options: &AgentOptions,
-    environment: &Environment,
-    pid_file: Option<&str>,
-) -> Result<AgentClient<Channel>, Failure> {
-    ignore_data(spec);
-    match Box::pin(by_spec::search(spec, agent_options, Prefer::Quorum)).await {
-        Err(Missed { may_start: true, .. }) => {
-            start(&spec.agent.state_dir, environment, pid_file).await
-        }
-        found => found.map_err(|missed| missed.failure),
-    }
-}
-
 /// Keeps the data, backups and secrets of a cluster on this machine out of the spec's repository.
 fn ignore_data(spec: &ClusterSpec) {
     let mut dirs = vec![spec.dir.as_path(), spec.agent.state_dir.as_path()];
@@ -249,19 +212,6 @@ fn ignore_data(spec: &ClusterSpec) {
     dirs.extend(spec.backup.iter().flat_map(|it| &it.to).map(PathBuf::as_path));
     dirs.extend(agent::rebuild_check::secrets(spec));
     pki::gitignore::add_beside(&spec.source, &dirs);
-}
-
-/// Connects to this machine's agent. Starts one if none answers and all nodes are on this machine.
-pub async fn agent_here(
-    spec: &ClusterSpec,
-    agent_options: &AgentOptions,
-    environment: &Environment,
-) -> Result<AgentClient<Channel>, Failure> {
-    if remote_hosts(spec).is_empty() {
-        let agent_options = AgentOptions { agent: None, tls: agent_options.tls.clone() };
-        return find_or_start_agent(spec, &agent_options, environment).await;
-    }
-    running_agent_here(spec, agent_options).await
 }
 
 /// Connects to this machine's agent without starting one.
@@ -294,25 +244,80 @@ pub(crate) async fn running_agent_here(
     Err(Failure::new(NO_AGENT, denial.unwrap_or_else(|| text.to_owned())))
 }
 
-/// The generation record from an agent, or else from this machine's state directory. `None` before the
-/// first bootstrap.
-pub(crate) async fn lineage_on_record(
-    spec: &ClusterSpec,
-    tls: TlsOptions,
-    environment: &Environment,
-) -> Result<Option<Lineage>, Failure> {
-    let agent_options = AgentOptions { agent: None, tls };
-    let agent = find_agent(spec, &agent_options).await;
-    recorded_lineage(spec, agent, environment).await
-}
+/// The connections that may start an agent, or read its records in its place.
+impl<R: ?Sized> Session<R> {
+    /// Connects to an agent. Starts one if none answers and all nodes are on this machine.
+    pub async fn find_or_start_agent(
+        &self,
+        spec: &ClusterSpec,
+        agent_options: &AgentOptions,
+    ) -> Result<AgentClient<Channel>, Failure> {
+        self.find_or_start_service(spec, agent_options, None).await
+    }
 
-pub async fn recorded_lineage(
-    spec: &ClusterSpec,
-    agent: Option<AgentClient<Channel>>,
-    environment: &Environment,
-) -> Result<Option<Lineage>, Failure> {
-    match agent {
-        Some(mut agent) => lineage(&mut agent).await,
-        None => Ok(offline::state(&environment.disk, &spec.agent.state_dir)?.lineage().cloned()),
+    /// Like [`Self::find_or_start_agent`]. A new agent writes its PID to `pid_file` for the init system.
+    pub async fn find_or_start_service(
+        &self,
+        spec: &ClusterSpec,
+        agent_options: &AgentOptions,
+        pid_file: Option<&str>,
+    ) -> Result<AgentClient<Channel>, Failure> {
+        ignore_data(spec);
+        match Box::pin(by_spec::search(spec, agent_options, Prefer::Quorum)).await {
+            Err(Missed { may_start: true, .. }) => {
+                start(&spec.agent.state_dir, &self.environment, pid_file).await
+            }
+            found => found.map_err(|missed| missed.failure),
+        }
+    }
+
+    /// Connects to the agent with this state directory, and starts it if necessary.
+    pub async fn start_agent(
+        &self,
+        state_dir: &Path,
+        pid_file: Option<&str>,
+    ) -> Result<AgentClient<Channel>, Failure> {
+        match agent_in(state_dir).await {
+            Some((agent, _)) => Ok(agent),
+            None => start(state_dir, &self.environment, pid_file).await,
+        }
+    }
+
+    /// Connects to this machine's agent. Starts one if none answers and all nodes are on this machine.
+    pub async fn agent_here(
+        &self,
+        spec: &ClusterSpec,
+        agent_options: &AgentOptions,
+    ) -> Result<AgentClient<Channel>, Failure> {
+        if remote_hosts(spec).is_empty() {
+            let agent_options = AgentOptions { agent: None, tls: agent_options.tls.clone() };
+            return self.find_or_start_agent(spec, &agent_options).await;
+        }
+        running_agent_here(spec, agent_options).await
+    }
+
+    /// The generation record from an agent, or else from this machine's state directory. `None` before the
+    /// first bootstrap.
+    pub(crate) async fn lineage_on_record(
+        &self,
+        spec: &ClusterSpec,
+        tls: TlsOptions,
+    ) -> Result<Option<Lineage>, Failure> {
+        let agent_options = AgentOptions { agent: None, tls };
+        let agent = find_agent(spec, &agent_options).await;
+        self.recorded_lineage(spec, agent).await
+    }
+
+    pub async fn recorded_lineage(
+        &self,
+        spec: &ClusterSpec,
+        agent: Option<AgentClient<Channel>>,
+    ) -> Result<Option<Lineage>, Failure> {
+        match agent {
+            Some(mut agent) => lineage(&mut agent).await,
+            None => Ok(offline::state(&self.environment.disk, &spec.agent.state_dir)?
+                .lineage()
+                .cloned()),
+        }
     }
 }

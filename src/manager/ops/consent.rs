@@ -3,7 +3,7 @@
 
 use crate::{
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// An effect that needs the operator's consent.
@@ -17,12 +17,8 @@ pub(crate) struct Consent<'a> {
 
 impl Consent<'_> {
     /// A dry run is refused like the real command, but asks no question.
-    pub(crate) fn require(
-        self,
-        is_dry_run: bool,
-        reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
-        if self.is_given(is_dry_run, reporter)? {
+    pub(crate) fn require(self, is_dry_run: bool, session: &mut Session) -> Result<(), Failure> {
+        if self.is_given(is_dry_run, session)? {
             return Ok(());
         }
         let (danger, command) = (self.danger, repeated(self.options));
@@ -31,16 +27,12 @@ impl Consent<'_> {
     }
 
     /// Whether the operator agrees on a terminal.
-    pub(crate) fn is_given(
-        self,
-        is_dry_run: bool,
-        reporter: &mut dyn Reporter,
-    ) -> Result<bool, Failure> {
-        if !reporter.can_ask() {
+    pub(crate) fn is_given(self, is_dry_run: bool, session: &mut Session) -> Result<bool, Failure> {
+        if !session.can_ask() {
             return Ok(false);
         }
-        reporter.warning(self.danger);
-        Ok(is_dry_run || reporter.confirm("Continue?")?)
+        session.warning(self.danger);
+        Ok(is_dry_run || session.confirm("Continue?")?)
     }
 }
 

@@ -25,6 +25,7 @@ use crate::{
     outcome::{Failure, USAGE},
     reporter::Reporter,
     restore::prefix::cluster::{Cluster, ClusterError, Connection},
+    session::Session,
 };
 
 /// Receives each change, in revision order.
@@ -78,11 +79,11 @@ impl HistoryReader {
     pub async fn replay(
         &mut self,
         query: &ReplayQuery,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
         visit: &mut Visit<'_>,
     ) -> Result<(), Failure> {
-        reporter.step("Reading revisions".to_owned());
-        match Box::pin(self.try_replay(query, reporter, visit)).await {
+        session.step("Reading revisions".to_owned());
+        match Box::pin(self.try_replay(query, session, visit)).await {
             Ok(()) => Ok(()),
             Err(error) if error.is(Rejection::Compacted) => {
                 let oldest = self.retained().await?.oldest;
@@ -110,14 +111,14 @@ impl HistoryReader {
     async fn try_replay(
         &mut self,
         query: &ReplayQuery,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
         visit: &mut Visit<'_>,
     ) -> Result<(), ClusterError> {
         let open = self.connection.read(async |it| Box::pin(it.replay(query.clone())).await);
         let mut changes = Box::pin(open).await?;
         while let Some(batch) = Box::pin(changes.next()).await? {
-            batch.changes.into_iter().for_each(|change| visit(change, reporter));
-            reporter.update(&|| format!("revision {} of {}", batch.revision, query.until));
+            batch.changes.into_iter().for_each(|change| visit(change, &mut session.reporter));
+            session.update(&|| format!("revision {} of {}", batch.revision, query.until));
         }
         Ok(())
     }

@@ -1,8 +1,9 @@
 //! The operations that run on the operator's machine instead of in an agent: finding agents, reading
 //! backups, setting up hosts, restoring, migrating and diagnosing.
 //!
-//! This crate parses no arguments and uses no terminal. An operation takes a plain request, and sends
-//! its output and questions to a [`reporter::Reporter`], which the `cli` crate implements.
+//! This crate parses no arguments and uses no terminal. An operation takes a plain request and a
+//! [`session::Session`]. Its output and questions go to the session's [`reporter::Reporter`], which the
+//! `cli` crate implements.
 
 pub mod audit;
 pub mod backup_setup;
@@ -35,6 +36,7 @@ pub mod rebuild;
 pub mod reporter;
 pub mod rescue;
 pub mod restore;
+pub mod session;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod unmanaged;

@@ -1,6 +1,6 @@
 //! Moves the data of a cluster that the manager does not control into a new cluster.
 //!
-//! The command keeps a copy of the source in a work directory (`workspace`), and keeps it current and verified (`session`). Once the
+//! The command keeps a copy of the source in a work directory (`workspace`), and keeps it current and verified (`copier`). Once the
 //! operator confirms that writers are stopped, it completes the copy (`cutover`) for the restore driver (`steps`), which applies rule R9.
 
 mod activity;
@@ -27,13 +27,13 @@ use crate::{
     audit::Audited,
     connect::{self, options::AgentOptions},
     endpoints::EndpointOptions,
-    environment::Environment,
     outcome::{Failure, HELD, OK, Outcome},
-    reporter::{Output, Reporter},
+    reporter::Output,
     restore::{
         destination::Destination,
         driver::{Ending, drive},
     },
+    session::Session,
 };
 
 const UNFINISHED: &str = "the restore into the new cluster has not finished. Keep the writers stopped, and run the same command to resume";
@@ -80,49 +80,48 @@ struct Report {
 
 /// What is reported at the end, also after an interruption.
 #[derive(Default)]
-struct Record<'a> {
+struct Record {
     /// Set once the new cluster has an agent to report to.
-    audited: Option<Audited<'a>>,
+    audited: Option<Audited>,
     report: Report,
 }
 
 pub async fn migrate(
     arguments: &MigrateRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let mut interrupts = signal(SignalKind::interrupt())?;
-    reporter.start_progress(arguments.output);
+    session.start_progress(arguments.output);
     let mut record = Record::default();
     let result = tokio::select! {
         biased;
         _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
-        result = Box::pin(run(arguments, environment, &mut record, reporter)) => result,
+        result = Box::pin(run(arguments, &mut record, session)) => result,
     };
     let Record { report, audited } = record;
     if let Some(audited) = audited {
         let summary = if report.opened { "opened" } else { "not known to have opened" };
-        audited.end(result.as_ref().map_or_else(|it| it.code, |_| 0), summary, reporter).await;
+        audited.end(result.as_ref().map_or_else(|it| it.code, |_| 0), summary, session).await;
     }
-    if reporter.is_json() {
+    if session.is_json() {
         let (exit_status, text) = match &result {
             Ok(text) => (0, text.clone()),
             Err(failure) => (failure.code, failure.text.clone()),
         };
-        reporter.json_line("result", Report { exit_status, text, ..report });
+        session.json_line("result", Report { exit_status, text, ..report });
     } else if let Ok(text) = &result {
-        reporter.line(text);
+        session.line(text);
     }
     result.map(|_| Outcome::Done)
 }
 
 /// Returns the final message.
-async fn run<'a>(
+async fn run(
     arguments: &MigrateRequest,
-    environment: &'a Environment,
-    record: &mut Record<'a>,
-    reporter: &mut dyn Reporter,
+    record: &mut Record,
+    session: &mut Session,
 ) -> Result<String, Failure> {
+    let environment = &*session.environment();
     let MigrateRequest {
         ref spec_file,
         ref agent_options,
@@ -139,7 +138,6 @@ async fn run<'a>(
         Destination { loaded, agent_options, is_dry_run, timeout, output, environment };
     let mut migration = Migration {
         arguments,
-        environment,
         destination,
         workspace,
         record,
@@ -147,7 +145,7 @@ async fn run<'a>(
         source: None,
         opening: None,
     };
-    match Box::pin(drive(&mut migration, destination, reporter)).await? {
+    match Box::pin(drive(&mut migration, destination, session)).await? {
         Ending::DryRun(verdict) => Ok(verdict.unwrap_or_default().to_owned()),
         Ending::Resumed(_, outcome) | Ending::Performed(outcome) if outcome.code() != OK => {
             let text = if migration.opening.is_some() { UNFINISHED } else { NOT_FORMED };

@@ -26,10 +26,10 @@ use crate::{
     audit::Audited,
     catalog::key_text::{Prefix, escape, key_count},
     connect::options::AgentOptions,
-    environment::Environment,
     outcome::{Failure, HELD, OK, Outcome, REFUSED},
-    reporter::{Output, Reporter},
+    reporter::Output,
     restore::prefix::{cluster::Cluster, plan::Tally},
+    session::Session,
 };
 
 const INTERRUPTED: &str = "interrupted. Run the same command to resume";
@@ -85,43 +85,37 @@ struct Report {
     remaining: Option<Tally>,
 }
 
-pub async fn run(
-    arguments: &MigrateV2Request,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Outcome, Failure> {
-    reporter.start_progress(arguments.output);
+pub async fn run(arguments: &MigrateV2Request, session: &mut Session) -> Result<Outcome, Failure> {
+    session.start_progress(arguments.output);
     let mut report = Report::default();
     let result = Box::pin(async {
         let (file, agent_options) = (&arguments.spec_file, &arguments.agent_options);
-        let cluster = Cluster::connect(file, agent_options, environment).await?;
+        let cluster = Cluster::connect(file, agent_options, &session.environment).await?;
         let source = V2Source::connect(file, agent_options).await?;
         let report = &mut report;
         let copied_at = arguments.copied_at;
-        Box::pin(Job { arguments, environment, cluster, source, copied_at, reporter, report }.run())
-            .await
+        Box::pin(Job { arguments, cluster, source, copied_at, session, report }.run()).await
     });
     let result = result.await;
-    if reporter.is_json() {
+    if session.is_json() {
         (report.exit_status, report.text) = match &result {
             Ok(text) => (0, text.clone()),
             Err(failure) => (failure.code, failure.text.clone()),
         };
-        reporter.json_line("result", report);
+        session.json_line("result", report);
     } else if let Ok(text) = &result {
-        reporter.line(text);
+        session.line(text);
     }
     result.map(|_| Outcome::Done)
 }
 
 struct Job<'a> {
     arguments: &'a MigrateV2Request,
-    environment: &'a Environment,
     cluster: Cluster,
     source: V2Source,
     /// The v2 index of an earlier copy, as given or recorded.
     copied_at: Option<u64>,
-    reporter: &'a mut dyn Reporter,
+    session: &'a mut Session,
     report: &'a mut Report,
 }
 
@@ -129,10 +123,10 @@ impl Job<'_> {
     /// Returns the final message.
     async fn run(&mut self) -> Result<String, Failure> {
         let arguments = self.arguments;
-        self.reporter.step("Reading the v2 keys".to_owned());
+        self.session.step("Reading the v2 keys".to_owned());
         let keys = self.source.current().await?;
         if !keys.auth.is_empty() {
-            self.reporter.aside(HAS_USERS);
+            self.session.aside(HAS_USERS);
         }
         let outdated = Box::pin(self.load_record(keys.index)).await?;
         let pairs = plan::pairs(&keys.nodes, &arguments.prefix.0);
@@ -156,7 +150,7 @@ impl Job<'_> {
         }
         if arguments.delete || summary.overwrite.count > 0 {
             let action = if arguments.delete { "delete the v2 keys" } else { "overwrite v3 keys" };
-            self.reporter.confirm_name(
+            self.session.confirm_name(
                 &self.cluster.spec.name,
                 arguments.confirm.as_ref(),
                 action,
@@ -167,8 +161,7 @@ impl Job<'_> {
         let mut interrupts = signal(SignalKind::interrupt())?;
         let (agent, overwritten) = (Some(self.cluster.agent.clone()), summary.overwrite.count);
         let details = format!("{verb} to prefix {}, {overwritten} to overwrite", arguments.prefix);
-        let audited =
-            Audited::start(agent, "migrate-v2", details, self.environment, self.reporter).await;
+        let audited = Audited::start(agent, "migrate-v2", details, self.session).await;
         let result = tokio::select! {
             _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
             () = tokio::time::sleep(arguments.timeout) => {
@@ -176,7 +169,7 @@ impl Job<'_> {
             }
             result = Box::pin(self.execute(&keys, &pairs, &actions, deleter)) => result,
         };
-        audited.end(result.as_ref().map_or_else(|it| it.code, |_| OK), "", self.reporter).await;
+        audited.end(result.as_ref().map_or_else(|it| it.code, |_| OK), "", self.session).await;
         result
     }
 
@@ -192,7 +185,7 @@ impl Job<'_> {
         if !record.is_current(&self.cluster) || index > v2_index {
             return Ok(Some(index));
         }
-        self.reporter.aside(&format!("An earlier run copied the keys up to v2 index {index}."));
+        self.session.aside(&format!("An earlier run copied the keys up to v2 index {index}."));
         self.copied_at = Some(index);
         Ok(None)
     }
@@ -203,20 +196,20 @@ impl Job<'_> {
         pairs: &[Pair],
         overwrite: bool,
     ) -> Result<Vec<Action>, Failure> {
-        self.reporter.step(step.to_owned());
+        self.session.step(step.to_owned());
         let policy = Policy { overwrite, copied_at: self.copied_at };
-        copy::compare(&mut self.cluster, pairs, policy, self.environment, self.reporter).await
+        copy::compare(&mut self.cluster, pairs, policy, self.session).await
     }
 
     fn print_plan(&mut self, keys: usize, directories: usize, summary: &Summary) {
         let (cluster, prefix) = (&self.cluster.spec.name, &self.arguments.prefix);
-        if self.reporter.is_json() {
+        if self.session.is_json() {
             let prefix = escape(&prefix.0);
-            self.reporter
+            self.session
                 .json_line("plan", PlanLine { cluster, prefix, keys, directories, summary });
             return;
         }
-        self.reporter.line(&format!(
+        self.session.line(&format!(
             "Cluster {cluster}, prefix {prefix}. v2 keys: {keys}, v2 directories: {directories}"
         ));
         for (label, tally) in [
@@ -229,7 +222,7 @@ impl Job<'_> {
             ("conflict", &summary.conflicts),
         ] {
             if tally.count > 0 {
-                self.reporter.line(&format!("  {label:<15} {}", listed(tally)));
+                self.session.line(&format!("  {label:<15} {}", listed(tally)));
             }
         }
     }
@@ -289,7 +282,7 @@ impl Job<'_> {
             let text = "--delete takes a backup first, but the spec turns backups off; nothing was changed. Remove `enabled = false` under [backup], and apply it";
             return Err(Failure::new(REFUSED, text));
         }
-        Deleter::connect(self.cluster.clone(), self.environment).await
+        Deleter::connect(self.cluster.clone(), &self.session.environment).await
     }
 
     async fn execute(
@@ -299,7 +292,7 @@ impl Job<'_> {
         actions: &[Action],
         deleter: Option<Deleter>,
     ) -> Result<String, Failure> {
-        copy::write(&mut self.cluster, pairs, actions, self.environment, self.reporter).await?;
+        copy::write(&mut self.cluster, pairs, actions, self.session).await?;
         let verified = self.compare("Verifying the copies", pairs, false).await?;
         let Summary { create, conflicts, .. } = Summary::of(pairs, &verified);
         if let Some(tally) = [conflicts, create].iter().find(|tally| tally.count > 0) {
@@ -326,16 +319,16 @@ impl Job<'_> {
         verified: &[Action],
         mut deleter: Deleter,
     ) -> Result<String, Failure> {
-        self.reporter.step("Taking a backup".to_owned());
+        self.session.step("Taking a backup".to_owned());
         let backup =
-            Box::pin(self.source.back_up(keys, &self.cluster.lineage, self.reporter)).await?;
+            Box::pin(self.source.back_up(keys, &self.cluster.lineage, self.session)).await?;
         self.report.backup = Some(backup.to_string());
         // Printed before the first deletion, so that the name survives any interruption.
-        self.reporter.aside(&format!(
+        self.session.aside(&format!(
             "Note the name of backup {backup}. If you repeat the command, its next backup lacks the v2 keys that this run deletes."
         ));
         if let Some(age) = self.cluster.spec.backup.as_ref().and_then(|it| it.keep.max_age) {
-            self.reporter.aside(&format!(
+            self.session.aside(&format!(
                 "warning: `max-age` prunes this backup after {}. To keep it, run `etcd-manager backup export --id {backup} FILE`",
                 humantime::format_duration(age)
             ));
@@ -351,9 +344,9 @@ impl Job<'_> {
                 listed(&changed)
             )));
         }
-        self.reporter.step("Deleting the v2 keys".to_owned());
+        self.session.step("Deleting the v2 keys".to_owned());
         let deletable = plan::deletable(pairs, verified, &saved);
-        deleter.keys(&deletable, self.reporter).await?;
+        deleter.keys(&deletable, self.session).await?;
         deleter.directories(&self.source.current().await?.nodes, &keys.nodes).await?;
         let mut left = self.source.current().await?.nodes;
         // Keys come first, because they are the reason why their directories remain.
@@ -376,7 +369,7 @@ impl Job<'_> {
         }
         let removed = Box::pin(record::remove(&mut self.cluster, &self.arguments.prefix.0)).await;
         if let Err(failure) = removed {
-            self.reporter.aside(&format!("warning: {}", failure.text));
+            self.session.aside(&format!("warning: {}", failure.text));
         }
         Ok(format!(
             "The v2 keys are copied and deleted. Backup {backup} holds the {} that this run deleted. {NEXT_STEPS}.",

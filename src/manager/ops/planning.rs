@@ -11,7 +11,6 @@ use crate::{
     connect::{self, offline, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, Outcome},
-    reporter::Reporter,
 };
 
 /// A plan, rendered as text and as JSON.
@@ -30,9 +29,9 @@ impl RenderedPlan {
     }
 
     /// The plan as text. With `--verbose`, it ends with the safety rules behind its notes.
-    pub fn text_for(&self, reporter: &dyn Reporter) -> String {
+    pub fn text_for(&self, is_verbose: bool) -> String {
         let text = self.text.trim_end();
-        if !reporter.is_verbose() {
+        if !is_verbose {
             return text.to_owned();
         }
         let line = |note: &Note| {

@@ -1,6 +1,6 @@
 //! `backup prune`. It follows the retention of the applied spec, never that of the spec file.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use backup::{Directory, FileId, ListedLocation, evaluate, expiring, rules_for};
 use spec::{BackupSpec, ClusterSpec};
@@ -16,14 +16,14 @@ use crate::{
     connect::{self, offline},
     environment::Environment,
     outcome::{Failure, NO_AGENT, Outcome, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// The specs that one run compares.
 #[derive(Debug)]
 pub struct Pruning<'a> {
     source: &'a BackupSource,
-    environment: &'a Environment,
+    environment: Arc<Environment>,
     agent: Option<AgentClient<Channel>>,
     /// The applied spec. A preview uses the file if the applied spec is unknown.
     spec: ClusterSpec,
@@ -42,8 +42,7 @@ impl<'a> Pruning<'a> {
     pub async fn new(
         source: &'a BackupSource,
         is_preview: bool,
-        environment: &'a Environment,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Self, Failure> {
         let (file, options) = (&source.spec_file, &source.agent_options);
         let (given, found) = connect::spec_or_applied(file, options).await?;
@@ -59,7 +58,7 @@ impl<'a> Pruning<'a> {
             && !host::remote_hosts(&given).is_empty();
         let applied = match held {
             Some(held) => Some(spec::parse(held.source.as_ref(), &held.text)?),
-            None => offline::state(&environment.disk, &given.agent.state_dir)?
+            None => offline::state(&session.environment.disk, &given.agent.state_dir)?
                 .spec
                 .as_ref()
                 .map(|it| spec::parse(it.source.as_ref(), &it.text))
@@ -69,7 +68,7 @@ impl<'a> Pruning<'a> {
             Some(applied) => applied.spec,
             None if is_preview => {
                 let file = file.display();
-                reporter.warning(&format!(
+                session.warning(&format!(
                     "the applied spec cannot be read, so this preview uses the retention in {file}"
                 ));
                 given.clone()
@@ -94,23 +93,31 @@ impl<'a> Pruning<'a> {
                 }
                 false => "`etcd-manager plan` shows the difference",
             };
-            reporter.warning(&format!(
+            session.warning(&format!(
                 "the retention in {} differs from the applied one, and is not used yet. {effect}",
                 file.display()
             ));
         }
         let draft = draft.map(|rules| (file.clone(), rules));
-        Ok(Self { source, environment, agent: agent.ok(), spec, rules, draft, may_be_outdated })
+        Ok(Self {
+            source,
+            environment: session.environment(),
+            agent: agent.ok(),
+            spec,
+            rules,
+            draft,
+            may_be_outdated,
+        })
     }
 
     /// Prints the verdict on each backup in every destination, and what the spec file would change.
-    pub async fn preview(mut self, reporter: &mut dyn Reporter) -> Result<Outcome, Failure> {
-        let sources = match self.listed_by_agents(reporter).await? {
+    pub async fn preview(mut self, session: &mut Session) -> Result<Outcome, Failure> {
+        let sources = match self.listed_by_agents(session).await? {
             Some(sources) => sources,
-            None => self.listed_here(reporter).await?,
+            None => self.listed_here(session).await?,
         };
         if sources.is_empty() {
-            reporter.line("no backups were found");
+            session.line("no backups were found");
         }
         for ListedLocation { store, inventory } in &sources {
             let Some(rules) = rules_for(&self.rules, store) else { continue };
@@ -122,47 +129,42 @@ impl<'a> Pruning<'a> {
                 later = &expiring(inventory, &draft, self.now_s()) - &now;
                 note = format!("deleted once {} is applied", file.display());
             }
-            reporter.line(&format!("{}:", store.dir().display()));
+            session.line(&format!("{}:", store.dir().display()));
             let verdicts = evaluate(&inventory.backups, &inventory.deltas, &rules, self.now_s());
             for (file, line) in verdicts.lines() {
-                reporter.line(&if later.contains(&file) {
-                    format!("{line}; {note}")
-                } else {
-                    line
-                });
+                session.line(&if later.contains(&file) { format!("{line}; {note}") } else { line });
             }
             if let Some(FileId::Delta(last)) = later.last() {
                 let (revision, time) = (last.end.revision, last.end.taken());
                 let time = humantime::format_rfc3339_seconds(time);
-                reporter.line(&format!("deltas up to revision {revision} ({time})  {note}"));
+                session.line(&format!("deltas up to revision {revision} ({time})  {note}"));
             }
         }
         Ok(Outcome::Done)
     }
 
     /// Has the agents prune. If none can, prunes from this process.
-    pub async fn run(mut self, reporter: &mut dyn Reporter) -> Result<Outcome, Failure> {
+    pub async fn run(mut self, session: &mut Session) -> Result<Outcome, Failure> {
         if let Some(agent) = &mut self.agent {
             let answer = agent.prune_backups(PruneBackupsRequest {}).await?.into_inner();
-            answer.lines.iter().for_each(|line| reporter.line(line));
+            answer.lines.iter().for_each(|line| session.line(line));
             return outcome(&omissions(answer, !self.rules.stores.is_empty()));
         }
-        let audited =
-            Audited::start(None, "backup-prune", String::new(), self.environment, reporter).await;
-        let result = Box::pin(self.prune_here(reporter)).await;
-        audited.end(audit::exit_status(&result), "", reporter).await;
+        let audited = Audited::start(None, "backup-prune", String::new(), session).await;
+        let result = Box::pin(self.prune_here(session)).await;
+        audited.end(audit::exit_status(&result), "", session).await;
         result
     }
 
-    async fn prune_here(&self, reporter: &mut dyn Reporter) -> Result<Outcome, Failure> {
+    async fn prune_here(&self, session: &mut Session) -> Result<Outcome, Failure> {
         if self.may_be_outdated {
             let text = "nothing was deleted: no leader agent confirms that this host has the latest retention. Start the agents; they prune automatically";
             return Err(Failure::new(NO_AGENT, text));
         }
-        let mut own = self.listed_here(reporter).await?;
+        let mut own = self.listed_here(session).await?;
         own.retain(|it| it.store.is_local() || it.store.bucket().is_some());
         if own.is_empty() {
-            reporter.line("this machine has no backups to prune");
+            session.line("this machine has no backups to prune");
         }
         let mut errors = Vec::new();
         for ListedLocation { store, .. } in &own {
@@ -170,8 +172,8 @@ impl<'a> Pruning<'a> {
             let location = store.dir().display();
             match Directory::claim(store.clone()).prune(&rules, self.now_s(), drop) {
                 Ok(verdicts) => {
-                    reporter.line(&format!("{location}:"));
-                    verdicts.lines().for_each(|(_, line)| reporter.line(&line));
+                    session.line(&format!("{location}:"));
+                    verdicts.lines().for_each(|(_, line)| session.line(&line));
                 }
                 Err(error) => errors.push(format!("{location}: {error}")),
             }
@@ -182,7 +184,7 @@ impl<'a> Pruning<'a> {
     /// The applied spec's destinations, as the hosts see them. `None` without an agent that lists them.
     async fn listed_by_agents(
         &mut self,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Option<Vec<ListedLocation>>, Failure> {
         let Some(agent) = &mut self.agent else { return Ok(None) };
         let Some(lineage) = connect::lineage(agent).await? else { return Ok(None) };
@@ -190,20 +192,17 @@ impl<'a> Pruning<'a> {
         let request = ListBackupsRequest { stores, ..Default::default() };
         let Ok(answer) = agent.list_backups(request).await else { return Ok(None) };
         let (answer, mut sources) = (answer.into_inner(), Vec::new());
-        answer.problems.iter().for_each(|problem| reporter.warning(problem));
+        answer.problems.iter().for_each(|problem| session.warning(problem));
         for listed in &answer.locations {
-            sources.push(read_through(agent, listed, None, self.environment)?);
+            sources.push(read_through(agent, listed, None, &self.environment)?);
         }
         sources.retain(|it| it.store.is_of(&self.spec.name, &lineage.uuid.to_string()));
         ListedLocation::merge_shared(&mut sources);
         Ok(Some(sources))
     }
 
-    async fn listed_here(
-        &self,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Vec<ListedLocation>, Failure> {
-        let backups = Box::pin(list_cluster_backups(self.source, self.environment, reporter));
+    async fn listed_here(&self, session: &mut Session) -> Result<Vec<ListedLocation>, Failure> {
+        let backups = Box::pin(list_cluster_backups(self.source, session));
         Ok(backups.await?.catalog.sources().to_vec())
     }
 

@@ -46,7 +46,8 @@ use crate::{
     environment::Environment,
     outcome::{Failure, Outcome},
     provision::ssh::SshOptions,
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 /// The state to restore, and how to restore it.
@@ -94,14 +95,11 @@ pub struct RestoreRequest {
 
 pub async fn restore(
     arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     match &arguments.prefix {
-        Some(prefix) => Box::pin(prefix::restore(prefix, arguments, environment, reporter)).await,
-        None => {
-            agent::connection::patiently(Box::pin(replace(arguments, environment, reporter))).await
-        }
+        Some(prefix) => Box::pin(prefix::restore(prefix, arguments, session)).await,
+        None => agent::connection::patiently(Box::pin(replace(arguments, session))).await,
     }
 }
 
@@ -116,22 +114,19 @@ struct Job<'a> {
     environment: &'a Environment,
 }
 
-async fn replace(
-    arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Outcome, Failure> {
+async fn replace(arguments: &RestoreRequest, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let BackupSource { spec_file, agent_options, .. } = &arguments.source;
     let loaded = &Box::pin(connect::current_spec(spec_file, agent_options)).await?.loaded;
     let RestoreRequest { dry_run: is_dry_run, timeout, output, .. } = *arguments;
     let destination =
         Destination { loaded, agent_options, is_dry_run, timeout, output, environment };
-    let target = Box::pin(Target::find(destination, arguments, reporter)).await?;
+    let target = Box::pin(Target::find(destination, arguments, session)).await?;
     let (backups, is_desired) = (&OnceCell::new(), Box::new(|_| true));
     let mut source = Stored { arguments, destination, target, backups, is_desired, audited: None };
-    let done = match Box::pin(drive(&mut source, destination, reporter)).await {
+    let done = match Box::pin(drive(&mut source, destination, session)).await {
         Ok(Ending::DryRun(verdict)) => {
-            verdict.inspect(|it| reporter.error(it));
+            verdict.inspect(|it| session.error(it));
             Ok(Outcome::Done)
         }
         Ok(Ending::Resumed(mut earlier, outcome)) => {
@@ -141,7 +136,7 @@ async fn replace(
         Err(failure) => Err(failure),
     };
     if let Some(audited) = source.audited {
-        audited.end(exit_status(&done), "", reporter).await;
+        audited.end(exit_status(&done), "", session).await;
     }
     done
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ops::{environment::Environment, outcome::Failure, reporter::Reporter};
+use ops::{outcome::Failure, reporter::Reporter};
 use spec::{
     ClusterSpec,
     tls::{missing_names, names_of_host},
@@ -10,16 +10,16 @@ use spec::{
 use wire::agentpb::SpecResponse;
 
 use super::{agents::Agents, locate::PkiDirArgs};
-use crate::ui::Ui;
+use crate::ui::{Session, Ui};
 
 /// Replaces the issuers that lack a name, or have one that `before` had and `spec` has not. Without the
 /// CA it only warns, and the agents keep warning about missing names.
 pub(crate) async fn update(
     before: &SpecResponse,
     spec: &ClusterSpec,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(), Failure> {
+    let environment = &*session.environment();
     let Ok(before) = spec::parse(before.source.as_ref(), &before.text).map(|it| it.spec) else {
         return Ok(());
     };
@@ -33,7 +33,7 @@ pub(crate) async fn update(
     let has_ca = store.as_ref().is_some_and(|it| it.authority().is_ok());
     let store = store.filter(|it| has_ca && it.any_enrolled().is_ok_and(|it| it.is_some()));
     let Some((found, store)) = found.zip(store) else {
-        warn_of_unchanged(&before, spec, has_ca, ui);
+        warn_of_unchanged(&before, spec, has_ca, session);
         return Ok(());
     };
     let agents = Agents::find(&found, &store, None).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn update(
         {
             agents.rename_issuer(&store, host, &[], &removed).await?;
             agents.await_issuer(host).await?;
-            ui.error(&format!("{host}: updated the names in its certificates"));
+            session.error(&format!("{host}: updated the names in its certificates"));
         }
     }
     Ok(())

@@ -9,7 +9,6 @@ use ops::{
     },
     certificates::{self, Contact, ExchangeError},
     connect::{self, options::AgentOptions},
-    environment::Environment,
     outcome::Failure,
     reporter::Reporter,
 };
@@ -21,7 +20,7 @@ use super::{
     agents::{Agents, credentials_in, operator_dir},
     locate::PkiLocation,
 };
-use crate::ui::Ui;
+use crate::ui::{Session, Ui};
 
 /// How long a command that also works offline looks for an agent.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +32,7 @@ pub(crate) async fn exchange_if_reachable(
     found: &PkiLocation,
     store: &Store,
     contact: Contact,
-    ui: &mut Ui,
+    session: &mut Session,
 ) {
     let is_known = found.context.is_some() || found.spec.iter().any(|spec| spec.pki.is_some());
     let ledger = store.ledger().ok().filter(|it| is_known && it.may_have_cluster());
@@ -48,7 +47,7 @@ pub(crate) async fn exchange_if_reachable(
         None => Err(ExchangeError::NoAnswer),
     };
     if let Err(error) = &exchanged {
-        ui.note(&format!(
+        session.note(&format!(
             "cannot exchange certificate records with the cluster: {error}. The next \
              `apply` on this machine registers new certificates"
         ));
@@ -56,16 +55,17 @@ pub(crate) async fn exchange_if_reachable(
     if ledger != before
         && let Err(error) = store.save_ledger(&ledger)
     {
-        ui.warning(&format!("cannot save the cluster's certificate records: {error}"));
+        session.warning(&format!("cannot save the cluster's certificate records: {error}"));
     }
     if let (Ok(()), Some(agent), Some(spec)) = (exchanged, &mut agent, &found.spec) {
-        Box::pin(issuers::refresh(agent, store, spec, ui)).await;
+        Box::pin(issuers::refresh(agent, store, spec, session)).await;
     }
 }
 
 /// Updates the CA that is stored with the backups, if the spec file asks for that. The PKI directory
 /// must not be locked.
-pub(crate) async fn update_stored_ca(found: &PkiLocation, environment: &Environment, ui: &mut Ui) {
+pub(crate) async fn update_stored_ca(found: &PkiLocation, session: &mut Session) {
+    let environment = &*session.environment();
     let Some(spec) = found.spec.as_ref().filter(|spec| send::is_enabled(spec)) else { return };
     let Ok(store) = found.open(environment) else { return };
     if !store.ledger().is_ok_and(|ledger| ledger.may_have_cluster()) {
@@ -73,11 +73,11 @@ pub(crate) async fn update_stored_ca(found: &PkiLocation, environment: &Environm
     }
     let agent = tokio::time::timeout(CONNECT_MAX, Box::pin(any_agent(found, &store))).await;
     drop(store);
-    let Ok(Some(mut agent)) = agent else { return ui.error(&SendError::NoAnswer.warning()) };
-    if let Err(error) = send::send(&mut agent, &found.dir, spec, environment, ui).await {
-        ui.error(&error.warning());
+    let Ok(Some(mut agent)) = agent else { return session.error(&SendError::NoAnswer.warning()) };
+    if let Err(error) = send::send(&mut agent, &found.dir, spec, session).await {
+        session.error(&error.warning());
     } else {
-        await_kit(&mut agent, ui).await;
+        await_kit(&mut agent, session).await;
     }
 }
 

@@ -3,7 +3,6 @@
 use base::certificates::HolderRole;
 use ops::{
     ca_archive::send,
-    environment::Environment,
     outcome::{Failure, REFUSED},
     reporter::Reporter,
 };
@@ -11,7 +10,7 @@ use pki::store::{PEOPLE, leaf};
 use spec::ClusterSpec;
 
 use super::{agents::Agents, locate::PkiLocation, records};
-use crate::ui::Ui;
+use crate::ui::Session;
 
 /// The output for one revoked certificate.
 pub(crate) fn line(name: &str, serial: &str) -> String {
@@ -22,10 +21,9 @@ pub(crate) fn line(name: &str, serial: &str) -> String {
 pub(crate) async fn revoke(
     found: &PkiLocation,
     name: &str,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(Vec<String>, Agents), Failure> {
-    let store = found.open(environment)?;
+    let store = found.open(&session.environment)?;
     let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
     let dir = store.people()?.into_iter().find(is_named);
     let agents = Agents::find(found, &store, dir.as_deref()).await?;
@@ -55,19 +53,20 @@ pub(crate) async fn revoke(
     }
     let was_operator =
         ledger.unrevoked().any(|it| it.holder == name && it.role == HolderRole::Operator);
-    agents.revoke(name, &serials, ui).await?;
+    agents.revoke(name, &serials, session).await?;
     ledger.merge([], serials.clone());
     store.save_ledger(&ledger)?;
     if dir.is_some() {
         store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
     }
     if let Some(caveat) = caveat {
-        ui.warning(&caveat);
+        session.warning(&caveat);
     } else if !ledger.is_complete() {
-        ui.note(&format!("this covers the certificates of {name} that the cluster has recorded"));
+        session
+            .note(&format!("this covers the certificates of {name} that the cluster has recorded"));
     }
-    if was_operator && !ui.is_step {
-        ui.error(&remaining_access(name, &agents.spec));
+    if was_operator && !session.is_step {
+        session.error(&remaining_access(name, &agents.spec));
     }
     Ok((serials, agents))
 }

@@ -10,7 +10,6 @@ use clap::Args;
 use host::{FoundMember, MemberReport, problem::ProblemCode};
 use ops::{
     connect,
-    environment::Environment,
     outcome::{Failure, NO_AGENT, Outcome, REFUSED},
     provision::ssh::adoption::Adoption,
     reporter::{Output, Reporter},
@@ -28,7 +27,7 @@ use self::{
 use crate::{
     options::{AgentArgs, SpecArgument, SshArgs, cluster_name, output_format, parsed::Parsed},
     requests::require_applied,
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 const LOCAL_ENDPOINT: &str = "http://127.0.0.1:2379";
@@ -86,13 +85,9 @@ pub(crate) struct Adopt {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &Adopt,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Adopt, session: &mut Session) -> Result<Outcome, Failure> {
     if arguments.stopped {
-        return adopt_stopped(arguments, environment, ui).await;
+        return adopt_stopped(arguments, session).await;
     }
     draft::check_name(arguments)?;
     let adoption = Adoption {
@@ -106,47 +101,47 @@ pub(crate) async fn run(
         output: arguments.output,
         is_dry_run: arguments.dry_run,
     };
-    if Box::pin(adoption.prepare(environment, ui)).await?.lacks_agents() && arguments.dry_run {
-        ui.error("then adopt the members; the spec can be generated only once these agents run");
+    if Box::pin(adoption.prepare(session)).await?.lacks_agents() && arguments.dry_run {
+        session
+            .error("then adopt the members; the spec can be generated only once these agents run");
         return Ok(Outcome::Done);
     }
-    let mut members = gather(arguments, environment).await?;
+    let mut members = gather(arguments, &session.environment).await?;
     members.sort_by(|one, other| one.listed.name.cmp(&other.listed.name));
     if arguments.undo {
-        return undo(arguments, members, ui).await;
+        return undo(arguments, members, session).await;
     }
     let (mut agent, outcome) = if members.iter().all(|member| member.found.is_kept) {
-        resume(arguments, members, ui).await?
+        resume(arguments, members, session).await?
     } else {
         refuse_hindered(&members)?;
-        let draft = Draft::of(arguments, &members, environment)?;
-        let announcement = draft.announcement(arguments, &members, environment)?;
+        let draft = Draft::of(arguments, &members, &session.environment)?;
+        let announcement = draft.announcement(arguments, &members, &session.environment)?;
         if let Some(warning) = agent::v2_warning(&draft.loaded.spec, None) {
-            ui.warning(&warning);
+            session.warning(&warning);
         }
         if arguments.dry_run {
-            ui.error(&announcement);
-            return preview(arguments, &members, &draft, ui).await;
+            session.error(&announcement);
+            return preview(arguments, &members, &draft, session).await;
         }
-        ui.line(&announcement);
+        session.line(&announcement);
 
-        let (mut agent, mut outcome) =
-            take_over(arguments, &members, &draft, environment, ui).await?;
+        let (mut agent, mut outcome) = take_over(arguments, &members, &draft, session).await?;
         if outcome.code() == 0 && draft::was_managed(&members) {
-            outcome = confirm_spec(arguments, &draft, &mut agent, ui).await?;
+            outcome = confirm_spec(arguments, &draft, &mut agent, session).await?;
         }
         if outcome.code() == 0 {
-            Box::pin(check_rights(&mut agent, ui)).await;
+            Box::pin(check_rights(&mut agent, session)).await;
             let hosts = hosts_with_units(&members);
-            Box::pin(adoption.restart_agents(&draft.loaded.spec, &hosts, ui)).await?;
-            draft.next_step(&members).iter().for_each(|text| ui.error(text));
+            Box::pin(adoption.restart_agents(&draft.loaded.spec, &hosts, session)).await?;
+            draft.next_step(&members).iter().for_each(|text| session.error(text));
         }
         (agent, outcome)
     };
     if !arguments.restart || outcome.code() != 0 {
         return Ok(outcome);
     }
-    renew(arguments, &mut agent, ui).await
+    renew(arguments, &mut agent, session).await
 }
 
 /// Warns if the manager cannot list etcd's users, which needs the same role as changing members.
@@ -167,23 +162,19 @@ fn hosts_with_units(members: &[Adoptee]) -> BTreeSet<&str> {
 }
 
 /// Adopts the members that the spec file lists, identifying them by their data directories.
-async fn adopt_stopped(
-    arguments: &Adopt,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+async fn adopt_stopped(arguments: &Adopt, session: &mut Session) -> Result<Outcome, Failure> {
     let file = std::path::absolute(arguments.spec.file())?;
     let draft = Draft { loaded: spec::load(&file)?, file, is_new: false };
     if arguments.dry_run {
         // Only an agent can check the data directories.
         connect::require_agent(&draft.loaded.spec, &arguments.agent_options).await?;
-        return preview(arguments, &[], &draft, ui).await;
+        return preview(arguments, &[], &draft, session).await;
     }
-    let (mut agent, outcome) = take_over(arguments, &[], &draft, environment, ui).await?;
+    let (mut agent, outcome) = take_over(arguments, &[], &draft, session).await?;
     if outcome.code() != 0 {
         return Ok(outcome);
     }
-    confirm_spec(arguments, &draft, &mut agent, ui).await
+    confirm_spec(arguments, &draft, &mut agent, session).await
 }
 
 /// Applies the spec of a re-adopted cluster if that changes nothing. The agents replace lost
@@ -276,25 +267,23 @@ async fn take_over(
     arguments: &Adopt,
     members: &[Adoptee],
     draft: &Draft,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(AgentClient<Channel>, Outcome), Failure> {
     let (spec, agent_options) = (&draft.loaded.spec, &arguments.agent_options);
     let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
     let pid_file = has_starters.then(|| host::agent_pid_file(&spec.agent.state_dir, &spec.name));
     let mut agent = if needs_second_agent(members) {
-        connect::start_agent(&spec.agent.state_dir, environment, pid_file.as_deref()).await?
+        session.start_agent(&spec.agent.state_dir, pid_file.as_deref()).await?
     } else {
-        connect::find_or_start_service(spec, agent_options, environment, pid_file.as_deref())
-            .await?
+        session.find_or_start_service(spec, agent_options, pid_file.as_deref()).await?
     };
     may_adopt(&mut agent, draft.request(arguments)).await?;
     if draft.is_new {
-        draft.write(&*environment.disk)?;
-        ui.line(&format!("wrote {}", draft.file.display()));
+        draft.write(&*session.environment.disk)?;
+        session.line(&format!("wrote {}", draft.file.display()));
     }
     let lines = agent.adopt(draft.request(arguments)).await?.into_inner();
-    let outcome = ui.follow(lines, arguments.output).await?;
+    let outcome = session.follow(lines, arguments.output).await?;
     Ok((agent, outcome))
 }
 

@@ -26,7 +26,7 @@ use tracing_subscriber::{
     filter::Targets, fmt::MakeWriter, layer::SubscriberExt, util::SubscriberInitExt,
 };
 
-use crate::{options::SpecOption, ui::Ui};
+use crate::{options::SpecOption, ui::Session};
 
 /// The size at which the agent's log file is rotated.
 const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
@@ -205,28 +205,25 @@ fn failure(error: &AgentError, environment: &Environment) -> Failure {
 }
 
 /// Validates `agent.toml` and its certificates.
-pub(crate) fn check(
-    agent: &Agent,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) fn check(agent: &Agent, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (config, spec_file) = files(agent)?;
     let Some(config) = &config else {
-        ui.warnings(&spec::load(&spec_file)?.warnings);
-        ui.line(&format!("{} is valid", spec_file.display()));
+        session.warnings(&spec::load(&spec_file)?.warnings);
+        session.line(&format!("{} is valid", spec_file.display()));
         return Ok(Outcome::Done);
     };
     let (file, warnings) = agent_file::load(config)?;
-    ui.warnings(&warnings);
+    session.warnings(&warnings);
     let pending = Pending::of(&file.state_dir);
     if pending.exists(&*environment.disk).unwrap_or(false) {
         let waiting = pending.describe(&*environment.disk, environment.clock.wall());
-        ui.line(&format!("{} is valid; {waiting}", config.display()));
+        session.line(&format!("{} is valid; {waiting}", config.display()));
         return Ok(Outcome::Done);
     }
     agent::check_agent_file(&file, environment.clock.wall())
         .map_err(|error| Failure::failed(ErrorChain(&error).to_string()))?;
-    ui.line(&format!("{} is valid (host {})", config.display(), file.host));
+    session.line(&format!("{} is valid (host {})", config.display(), file.host));
     Ok(Outcome::Done)
 }
 

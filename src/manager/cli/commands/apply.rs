@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use ops::{
     connect::{self, CurrentSpec},
-    environment::Environment,
     outcome::{Failure, NO_AGENT, OK, Outcome, REFUSED},
     provision::{
         pending_rebuild,
@@ -18,7 +17,7 @@ use spec::Loaded;
 use crate::{
     apply_spec::{ApplySettings, apply_loaded, current, preview},
     options::{AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
-    ui::{Ui, confirm},
+    ui::{Session, Ui, confirm},
 };
 
 #[derive(Debug, Args)]
@@ -55,26 +54,22 @@ pub(crate) struct Apply {
     pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    apply: &Apply,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(apply: &Apply, session: &mut Session) -> Result<Outcome, Failure> {
     let CurrentSpec { loaded, revision, .. } =
-        current(&apply.spec.file(), &apply.agent_options, ui).await?;
-    pending_rebuild::check_none(&loaded.spec, &*environment.disk)?;
+        current(&apply.spec.file(), &apply.agent_options, session).await?;
+    pending_rebuild::check_none(&loaded.spec, &*session.environment.disk)?;
     let setup = Setup::new(&loaded.spec, &apply.ssh, &apply.agent_options, apply.output);
     if apply.revert {
-        confirm::allow_revert(&loaded, ui);
+        confirm::allow_revert(&loaded, session);
     }
     if apply.dry_run {
-        return Box::pin(preview(&loaded, setup, false, environment, ui)).await;
+        return Box::pin(preview(&loaded, setup, false, session)).await;
     }
     let expect = apply.expect.or(revision);
     if apply.ssh.ssh.is_some() || apply.expect.is_some() || loaded.spec.running.protect {
-        Box::pin(check_before_setup(&loaded, expect, apply, ui)).await?;
+        Box::pin(check_before_setup(&loaded, expect, apply, session)).await?;
     }
-    let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
+    let prepared = Box::pin(ssh::prepare(setup, session)).await?;
     let how = ApplySettings {
         timeout: apply.timeout,
         output: apply.output,
@@ -84,10 +79,10 @@ pub(crate) async fn run(
         now: apply.now,
     };
     let spec = loaded.spec.clone();
-    let result = Box::pin(apply_loaded(loaded, how, environment, ui)).await;
+    let result = Box::pin(apply_loaded(loaded, how, session)).await;
     let is_done = result.as_ref().is_ok_and(|outcome| outcome.code() == OK);
-    if !(is_done && ui.is_step) {
-        prepared.conclude(&spec, is_done, apply.output, ui);
+    if !(is_done && session.is_step) {
+        prepared.conclude(&spec, is_done, apply.output, session);
     }
     result
 }

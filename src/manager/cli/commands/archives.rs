@@ -8,7 +8,6 @@ use clap::{Args, Subcommand};
 use host::archives::{self, Archive, Selection};
 use ops::{
     connect,
-    environment::Environment,
     outcome::{Failure, NO_AGENT, Outcome, REFUSED, USAGE},
     reporter::{Output, Reporter},
 };
@@ -18,7 +17,7 @@ use wire::agentpb::{ArchivesRequest, PurgeArchiveRequest, agent_client::AgentCli
 
 use crate::{
     options::{AgentArgs, SpecOption, output_format, parsed::Parsed},
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 #[derive(Debug, Args)]
@@ -86,18 +85,14 @@ pub(crate) struct ArchivesPurge {
     pub(crate) location: ArchiveLocationArgs,
 }
 
-pub(crate) async fn run(
-    arguments: &Archives,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Archives, session: &mut Session) -> Result<Outcome, Failure> {
     match &arguments.verb {
         ArchivesVerb::List(list) => {
-            let found = found(&list.location, ui).await?;
-            show(&found.archives, list.output, environment, ui)?;
+            let found = found(&list.location, session).await?;
+            show(&found.archives, list.output, session)?;
             found.outcome()
         }
-        ArchivesVerb::Purge(purge) => remove(purge, environment, ui).await,
+        ArchivesVerb::Purge(purge) => remove(purge, session).await,
     }
 }
 
@@ -176,22 +171,17 @@ async fn by_agents(
     Ok(Found { archives, agent: Some((agent, request)), unreachable })
 }
 
-fn show(
-    found: &[Archive],
-    output: Output,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<(), Failure> {
+fn show(found: &[Archive], output: Output, session: &mut Session) -> Result<(), Failure> {
     if output == Output::Json {
         let text = serde_json::to_string_pretty(found);
-        ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        session.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
         return Ok(());
     }
     if found.is_empty() {
-        ui.line("no archives");
+        session.line("no archives");
         return Ok(());
     }
-    let now = base::unix_ms(environment.clock.wall());
+    let now = base::unix_ms(session.environment.clock.wall());
     for archive in found {
         let age = Duration::from_secs(now.saturating_sub(archive.at_ms) / 1000);
         let about = if archive.at_is_about { "about " } else { "" };
@@ -199,7 +189,7 @@ fn show(
             |text: &str| if text.is_empty() { "unknown".to_owned() } else { text.to_owned() };
         let host = &archive.host;
         let on = if host.is_empty() { String::new() } else { format!("on {host}: ") };
-        ui.line(&format!(
+        session.line(&format!(
             "{}  {about}{} ago  node {}, member {}, cluster {}  {}  {}\n    {on}{}",
             archive.name,
             humantime::format_duration(age),
@@ -214,12 +204,8 @@ fn show(
     Ok(())
 }
 
-async fn remove(
-    purge: &ArchivesPurge,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let mut found = found(&purge.location, ui).await?;
+async fn remove(purge: &ArchivesPurge, session: &mut Session) -> Result<Outcome, Failure> {
+    let mut found = found(&purge.location, session).await?;
     let known = |name: &&String| found.archives.iter().any(|archive| archive.name == **name);
     if let Some(missing) = purge.names.iter().find(|name| !known(name)) {
         let text = format!(
@@ -232,19 +218,21 @@ async fn remove(
         older_than: purge.older_than,
         keep: purge.keep,
     };
-    let chosen = archives::select(&found.archives, &selection, environment.clock.wall());
+    let chosen = archives::select(&found.archives, &selection, session.environment.clock.wall());
     if let Some(reason) = chosen.iter().find_map(|archive| archive.stays.as_ref()) {
         return Err(Failure::new(REFUSED, format!("{reason}; nothing was deleted")));
     }
     if chosen.is_empty() && !found.archives.is_empty() {
-        ui.line("no archive matches the options; nothing was deleted");
+        session.line("no archive matches the options; nothing was deleted");
     } else {
-        show(&chosen, Output::Text, environment, ui)?;
+        show(&chosen, Output::Text, session)?;
     }
     if chosen.is_empty() || purge.dry_run {
         return found.outcome();
     }
-    if !purge.yes && !ui.confirm(&format!("Permanently delete {} archive(s)?", chosen.len()))? {
+    if !purge.yes
+        && !session.confirm(&format!("Permanently delete {} archive(s)?", chosen.len()))?
+    {
         return Err(Failure::new(
             REFUSED,
             "nothing was deleted; pass `--yes` to delete without confirmation",
@@ -256,7 +244,7 @@ async fn remove(
             None => delete_here(archive)?,
         }
         let on = if archive.host.is_empty() { "" } else { " on " };
-        ui.line(&format!("deleted {}{on}{}", archive.path.display(), archive.host));
+        session.line(&format!("deleted {}{on}{}", archive.path.display(), archive.host));
     }
     found.outcome()
 }

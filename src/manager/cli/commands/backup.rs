@@ -24,7 +24,6 @@ use ops::{
         restore_point::{PointRequest, TimeRule, choose_and_read, fault_lines},
     },
     cleaner, connect,
-    environment::Environment,
     outcome::{Failure, OK, Outcome},
     prune::Pruning,
     reporter::{Output, Reporter},
@@ -40,7 +39,7 @@ use crate::{
         AgentArgs, BackupSourceArgs, RestorePointArgs, SpecOption, TlsArgs,
         endpoints::EndpointArgs, output_format, parsed::Parsed,
     },
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 #[derive(Debug, Args)]
@@ -164,68 +163,63 @@ pub(crate) struct Prune {
     spec: SpecOption,
 }
 
-pub(crate) async fn run(
-    arguments: &Backup,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Backup, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     match &arguments.verb {
-        BackupVerb::Setup(arguments) => Box::pin(setup::run(arguments, environment, ui)).await,
+        BackupVerb::Setup(arguments) => Box::pin(setup::run(arguments, session)).await,
         BackupVerb::Create(arguments) => {
             let Create { ask, endpoints, destination } = &**arguments;
             if let Some(options) = endpoints.options(&ask.agent_options.tls)? {
-                return Box::pin(create::run(options, destination, ask.output, environment, ui))
-                    .await;
+                return Box::pin(create::run(options, destination, ask.output, session)).await;
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let lines = agent.create_backup(CreateBackupRequest::default()).await?;
             let interrupted = "interrupted; the agent continues the backup";
-            ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
+            session.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
         BackupVerb::Verify(Verify { id, drill, ask }) => {
             if let Some(path) = &drill.from_snapshot {
-                return drill::of_snapshot(path, ask.output, environment, ui).await;
+                return drill::of_snapshot(path, ask.output, session).await;
             }
             if let Some(request) = drill.request(environment) {
-                return drill::run(request, ask.output, environment, ui).await;
+                return drill::run(request, ask.output, session).await;
             }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let request = VerifyBackupRequest { id: id.clone().unwrap_or_default() };
             let lines = agent.verify_backup(request).await?;
             let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
-            ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
+            session.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
-        BackupVerb::List(arguments) => list::list(arguments, environment, ui).await,
+        BackupVerb::List(arguments) => list::list(arguments, session).await,
         BackupVerb::Diff(arguments) => {
             let work =
-                async |ui: &mut Ui| diff(arguments, environment, ui).await.map(|_| String::new());
-            audited("backup-diff", arguments.details(), &arguments.source, environment, ui, work)
-                .await
+                async |session: &mut Session| diff(arguments, session).await.map(|_| String::new());
+            audited("backup-diff", arguments.details(), &arguments.source, session, work).await
         }
         BackupVerb::Usage(arguments) => {
-            let work = async |ui: &mut Ui| {
-                usage::run(arguments, environment, ui).await.map(|()| String::new())
+            let work = async |session: &mut Session| {
+                usage::run(arguments, session).await.map(|()| String::new())
             };
             if arguments.from_snapshot.is_some() || arguments.endpoints.is_given() {
-                return work(ui).await.map(|_| Outcome::Done);
+                return work(session).await.map(|_| Outcome::Done);
             }
-            audited("backup-usage", String::new(), &arguments.source, environment, ui, work).await
+            audited("backup-usage", String::new(), &arguments.source, session, work).await
         }
         BackupVerb::Export(export) => {
             let details = std::path::absolute(&export.out)?.display().to_string();
-            let work = async |ui: &mut Ui| write(export, environment, ui).await;
-            audited("backup-export", details, &export.source, environment, ui, work).await
+            let work = async |session: &mut Session| write(export, session).await;
+            audited("backup-export", details, &export.source, session, work).await
         }
         BackupVerb::Prune(prune) => {
             let source = BackupSource::of_spec(prune.spec.file.clone(), prune.tls.clone());
-            let pruning = Box::pin(Pruning::new(&source, prune.dry_run, environment, ui)).await?;
+            let pruning = Box::pin(Pruning::new(&source, prune.dry_run, session)).await?;
             if prune.dry_run {
-                Box::pin(pruning.preview(ui)).await
+                Box::pin(pruning.preview(session)).await
             } else {
-                Box::pin(pruning.run(ui)).await
+                Box::pin(pruning.run(session)).await
             }
         }
-        BackupVerb::Keygen { out } => keygen(out, &*environment.disk, ui),
+        BackupVerb::Keygen { out } => keygen(out, &*environment.disk, session),
     }
 }
 
@@ -234,9 +228,8 @@ async fn audited(
     operation: &str,
     details: String,
     source: &BackupSource,
-    environment: &Environment,
-    ui: &mut Ui,
-    work: impl AsyncFnOnce(&mut Ui) -> Result<String, Failure>,
+    session: &mut Session,
+    work: impl AsyncFnOnce(&mut Session) -> Result<String, Failure>,
 ) -> Result<Outcome, Failure> {
     // The backups in `--from` may be of any cluster, so the current context does not apply.
     let has_cluster = source.from.is_none() || !connect::is_missing(&source.spec_file);
@@ -245,10 +238,10 @@ async fn audited(
     } else {
         None
     };
-    let audited = Audited::start(agent, operation, details, environment, ui).await;
-    let result = Box::pin(work(ui)).await;
+    let audited = Audited::start(agent, operation, details, session).await;
+    let result = Box::pin(work(session)).await;
     let (status, summary) = result.as_deref().map_or_else(|it| (it.code, ""), |it| (OK, it));
-    audited.end(status, summary, ui).await;
+    audited.end(status, summary, session).await;
     result.map(|_| Outcome::Done)
 }
 
@@ -272,12 +265,13 @@ fn keygen(out: &Path, disk: &dyn Disk, ui: &mut Ui) -> Result<Outcome, Failure> 
 }
 
 /// Returns a description of the exported state.
-async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Result<String, Failure> {
+async fn write(export: &Export, session: &mut Session) -> Result<String, Failure> {
+    let environment = &*session.environment();
     let mut present = latest::Present::default();
     if export.selector.is_latest() && export.source.from.is_none() {
         present = Box::pin(latest::Present::ask(&export.source)).await.unwrap_or_default();
     }
-    let backups = list_cluster_backups(&export.source, environment, ui).await?;
+    let backups = list_cluster_backups(&export.source, session).await?;
     let now = environment.clock.wall();
     let request = PointRequest {
         selector: &export.selector,
@@ -292,12 +286,12 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         latest::refuse_loss(&backups, &export.selector, point.manifest.id)?;
         present.refuse_earlier_epoch(point.manifest.id)?;
         if present.revision.is_none_or(|served| served > revision) {
-            latest::confirm(&backups, &export.selector, point, false, ui)?;
+            latest::confirm(&backups, &export.selector, point, false, session)?;
         }
         if !out.exists() {
             pki::gitignore::add_if_near(out);
         }
-        let written = ui.quiet_step(&format!("Exporting revision {revision}")).metered(
+        let written = session.quiet_step(&format!("Exporting revision {revision}")).metered(
             &environment.meter,
             |_| {
                 cleaner::write_new(disk, out, |draft| {
@@ -313,32 +307,27 @@ async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Resul
         })
     })?;
     for fault in fault_lines(&backups.catalog) {
-        ui.warning(&format!("used other files because of {fault}"));
+        session.warning(&format!("used other files because of {fault}"));
     }
-    point.note.iter().for_each(|note| ui.error(note));
+    point.note.iter().for_each(|note| session.error(note));
     let (id, revision) = (point.manifest.id, point.state.revision);
     if !point.is_verified && point.manifest.unmanaged.is_none() {
-        ui.warning(&format!(
+        session.warning(&format!(
             "backup {id} is NOT verified. `etcd-manager backup list` shows those that are"
         ));
     }
     if let Some(content) = point.manifest.facts.v2 {
-        ui.warning(&format!("the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
+        session.warning(&format!("the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
     }
     let out = export.out.display();
     if point.manifest.unmanaged.is_some() {
-        unmanaged_export::finish(
-            &backups.catalog,
-            point.route(),
-            &export.out,
-            members,
-            environment,
-            ui,
-        )?;
+        unmanaged_export::finish(&backups.catalog, point.route(), &export.out, members, session)?;
     } else if revision == id.revision {
-        ui.line(&format!("exported backup {id} to {out}"));
+        session.line(&format!("exported backup {id} to {out}"));
     } else {
-        ui.line(&format!("exported revision {revision} to {out}, from backup {id} and its deltas"));
+        session.line(&format!(
+            "exported revision {revision} to {out}, from backup {id} and its deltas"
+        ));
     }
     Ok(format!("revision {revision} from backup {id}"))
 }

@@ -5,13 +5,12 @@ use std::path::Path;
 use base::ErrorChain;
 use clap::Args;
 use ops::{
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::Reporter,
 };
 use spec::agent_file;
 
-use crate::{options::SpecArgument, requests::load, ui::Ui};
+use crate::{options::SpecArgument, requests::load, ui::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct Check {
@@ -19,22 +18,18 @@ pub(crate) struct Check {
     pub(crate) spec: SpecArgument,
 }
 
-pub(crate) fn run(
-    check: &Check,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) fn run(check: &Check, session: &mut Session) -> Result<Outcome, Failure> {
     let file = &check.spec.file();
     if is_agent_file(file) {
-        return check_agent_file(file, environment, ui);
+        return check_agent_file(file, session);
     }
-    let loaded = load(file, ui)?;
+    let loaded = load(file, session)?;
     spec::choices::check(&loaded, None)?;
     let nodes = loaded.spec.nodes.len();
     let noun = if nodes == 1 { "node" } else { "nodes" };
-    ui.line(&format!("{}: cluster {:?}, {nodes} {noun}", file.display(), loaded.spec.name));
+    session.line(&format!("{}: cluster {:?}, {nodes} {noun}", file.display(), loaded.spec.name));
     for note in loaded.spec.placement_notes() {
-        ui.line(&format!("note: {note}"));
+        session.line(&format!("note: {note}"));
     }
     Ok(Outcome::Done)
 }
@@ -54,19 +49,15 @@ fn describes_an_agent(file: &Path, text: &str) -> bool {
 }
 
 /// Validates the file and its certificates, as `agent --config FILE --check` does.
-fn check_agent_file(
-    file: &Path,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+fn check_agent_file(file: &Path, session: &mut Session) -> Result<Outcome, Failure> {
     let (loaded, warnings) = agent_file::load(file).map_err(|errors| {
         let failure = Failure::from(errors);
         Failure { text: ops::connect::file_denial(file).unwrap_or(failure.text), ..failure }
     })?;
-    ui.warnings(&warnings);
-    agent::check_agent_file(&loaded, environment.clock.wall())
+    session.warnings(&warnings);
+    agent::check_agent_file(&loaded, session.environment.clock.wall())
         .map_err(|error| Failure::failed(ErrorChain(&error).to_string()))?;
-    ui.line(&format!("{} is valid (host {})", file.display(), loaded.host));
+    session.line(&format!("{} is valid (host {})", file.display(), loaded.host));
     Ok(Outcome::Done)
 }
 

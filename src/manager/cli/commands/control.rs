@@ -8,7 +8,6 @@ use clap::{Args, Subcommand};
 use ops::{
     connect,
     control_group::Group,
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     provision::{
         enrol,
@@ -20,7 +19,7 @@ use spec::ClusterSpec;
 
 use crate::{
     options::{self, AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 const JOINS: &str = "This host's control group will be dissolved. Its agents will join the newer \
@@ -74,33 +73,25 @@ pub(crate) struct Recover {
     pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &Control,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Control, session: &mut Session) -> Result<Outcome, Failure> {
     match &arguments.command {
-        ControlCommand::Recover(arguments) => recover(arguments, environment, ui).await,
+        ControlCommand::Recover(arguments) => recover(arguments, session).await,
     }
 }
 
-async fn recover(
-    arguments: &Recover,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+async fn recover(arguments: &Recover, session: &mut Session) -> Result<Outcome, Failure> {
     let mut file = arguments.spec.file();
     let lost = options::split_names(&arguments.confirm_lost, &mut file);
     let spec =
         Box::pin(connect::current_spec_despite_errors(&file, &arguments.agent_options)).await?;
     if lost.is_empty() && !arguments.dry_run {
-        Box::pin(enrol_reinstalled(&spec, arguments, environment, ui)).await?;
+        Box::pin(enrol_reinstalled(&spec, arguments, session)).await?;
     }
     let group = Group::inspect(&spec, &lost, &arguments.agent_options).await?;
     let found = &group.found;
     match arguments.output {
-        Output::Json => ui.line(&found.json),
-        Output::Text => ui.line(found.text.trim_end()),
+        Output::Json => session.line(&found.json),
+        Output::Text => session.line(found.text.trim_end()),
     }
     if GroupVerdict::Majority.is(&found.verdict) {
         return Ok(Outcome::Done);
@@ -120,29 +111,29 @@ async fn recover(
     }
     if !arguments.yes {
         if joins {
-            ui.error(JOINS);
+            session.error(JOINS);
         } else {
-            announce(&lost, ui);
+            announce(&lost, session);
         }
-        if !ui.can_ask() {
+        if !session.can_ask() {
             let text = "nothing was changed: cannot ask for confirmation without a terminal; pass `--yes` to continue";
             return Err(Failure::new(REFUSED, text));
         }
         let what =
             if joins { "dissolve the local control group" } else { "recover the control group" };
-        ui.confirm_name(&spec.name, None, what)?;
+        session.confirm_name(&spec.name, None, what)?;
     }
     let number = group.begin().await?;
     if joins {
-        ui.error("this agent is joining the newer group; run `etcd-manager status` to follow its progress");
+        session.error("this agent is joining the newer group; run `etcd-manager status` to follow its progress");
         return Ok(Outcome::Done);
     }
-    ui.error(&format!(
+    session.error(&format!(
         "the agent on {} is starting control group {number:x}",
         found.successor_host
     ));
     group.await_agents(number, arguments.timeout).await?;
-    ui.error(
+    session.error(
         "the control group is recovered; if the etcd cluster itself has no quorum, run `etcd-manager recover`",
     );
     Ok(Outcome::Done)
@@ -152,21 +143,20 @@ async fn recover(
 async fn enrol_reinstalled(
     spec: &ClusterSpec,
     arguments: &Recover,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let agent_options = &arguments.agent_options;
     let setup = Setup::new(spec, &arguments.ssh, agent_options, arguments.output);
-    let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
-    let waiting = Box::pin(enrol::waiting(spec, agent_options, environment)).await;
+    let prepared = Box::pin(ssh::prepare(setup, session)).await?;
+    let waiting = Box::pin(enrol::waiting(spec, agent_options, &session.environment)).await;
     let has_waiting = waiting.is_ok_and(|hosts| !hosts.is_empty());
     if has_waiting
-        && let Err(failure) = Box::pin(enrol::complete(spec, agent_options, environment, ui)).await
+        && let Err(failure) = Box::pin(enrol::complete(spec, agent_options, session)).await
     {
         // The agents decide whether the recovery needs that host.
-        ui.warning(&failure.text);
+        session.warning(&failure.text);
     } else if has_waiting || prepared.has_work() {
-        ui.error("the hosts are set up, and stay so even if the recovery does not proceed");
+        session.error("the hosts are set up, and stay so even if the recovery does not proceed");
     }
     Ok(())
 }

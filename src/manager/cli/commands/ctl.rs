@@ -10,14 +10,14 @@ use clap::Args;
 use ops::{
     audit::{self, Audited},
     connect,
-    environment::{Environment, installed_etcdctl},
+    environment::installed_etcdctl,
     outcome::{Failure, Outcome},
     reporter::Reporter,
 };
 
 use crate::{
     options::{AgentArgs, SpecOption, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
     variables::{PASSWORD_FILE, TLS_VARIABLES, etcdctl_variables, is_readable, set_identity},
 };
 
@@ -58,11 +58,8 @@ impl Ctl {
     }
 }
 
-pub(crate) async fn run(
-    ctl: &Ctl,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(ctl: &Ctl, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (spec, _) = connect::spec_or_applied(&ctl.spec.file, &ctl.agent_options).await?;
     let mut variables = etcdctl_variables(&spec, is_readable);
     let note = set_identity(
@@ -72,8 +69,8 @@ pub(crate) async fn run(
         &ctl.agent_options,
         environment,
     )?;
-    if let Some(note) = note.filter(|_| ui.is_verbose() || ctl.client.is_some()) {
-        ui.error(&note);
+    if let Some(note) = note.filter(|_| session.is_verbose() || ctl.client.is_some()) {
+        session.error(&note);
     }
     let has_login =
         LOGIN_OPTIONS.iter().any(|it| ctl.has(it) || std::env::var_os(variable(it)).is_some());
@@ -90,10 +87,10 @@ pub(crate) async fn run(
     } else if !has_login
         && let Some(note) = crate::variables::password_note(&spec, ctl.client.as_deref())
     {
-        ui.error(&note);
+        session.error(&note);
     }
     if std::env::var_os(API_VARIABLE).is_some_and(|api| api == "2") {
-        ui.warning(
+        session.warning(
             "`ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcd-node/etcdctl.md)",
         );
     }
@@ -105,7 +102,7 @@ pub(crate) async fn run(
     if let Some(details) = change(&ctl.arguments) {
         let agent = Box::pin(audit::find_agent(&ctl.spec.file, &ctl.agent_options)).await;
         // No result follows, because etcdctl replaces this process.
-        drop(Audited::start(agent, "ctl", details, environment, ui).await);
+        drop(Audited::start(agent, "ctl", details, session).await);
     }
     connect::multiplex::close_all();
     let error = command(&program, ctl, variables).exec();

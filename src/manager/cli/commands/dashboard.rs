@@ -13,7 +13,6 @@ use axum::{Router, middleware};
 use clap::Args;
 use ops::{
     catalog::discover::BackupSource,
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::Reporter,
 };
@@ -26,7 +25,7 @@ use self::access::Token;
 use crate::{
     options::{AgentArgs, SpecArgument, parsed::Parsed},
     overview::Collector,
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -40,11 +39,8 @@ pub(crate) struct Dashboard {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &Dashboard,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Dashboard, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (file, port) = (arguments.spec.file(), arguments.port.unwrap_or(0));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::failed(format!(
@@ -63,8 +59,8 @@ pub(crate) async fn run(
 
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut terminations = signal(SignalKind::terminate())?;
-    ui.line(&format!("http://{}{root}", listener.local_addr()?));
-    ui.error("Open this URL in a browser, and keep it private. Press Ctrl-C to stop.");
+    session.line(&format!("http://{}{root}", listener.local_addr()?));
+    session.error("Open this URL in a browser, and keep it private. Press Ctrl-C to stop.");
     tokio::select! {
         served = axum::serve(listener, routes).into_future() => served?,
         _ = interrupts.recv() => {}

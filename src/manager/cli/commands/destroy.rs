@@ -6,7 +6,6 @@ use agent::StatusReport;
 use clap::Args;
 use ops::{
     connect, dry_run,
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
@@ -14,7 +13,7 @@ use wire::agentpb::DestroyRequest;
 
 use crate::{
     options::{AgentArgs, SpecArgument, output_format, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -37,11 +36,7 @@ pub(crate) struct Destroy {
     pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &Destroy,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Destroy, session: &mut Session) -> Result<Outcome, Failure> {
     let (file, agent_options) = (arguments.spec.file(), &arguments.agent_options);
     let current = connect::current_spec(&file, agent_options).await?;
     let spec = current.loaded.spec;
@@ -49,7 +44,11 @@ pub(crate) async fn run(
     // or that of the current context.
     let is_implied = current.revision.is_some() || current.is_from_context;
     let is_named = arguments.confirm.is_some() || agent_options.tls.context().is_some();
-    if is_implied && !is_named && !arguments.dry_run && (ui.assumes_yes() || !ui.can_ask()) {
+    if is_implied
+        && !is_named
+        && !arguments.dry_run
+        && (session.assumes_yes() || !session.can_ask())
+    {
         let text = format!(
             "nothing was changed: there is no spec file here; to destroy cluster {0:?}, pass \
              `--confirm {0}`",
@@ -61,25 +60,25 @@ pub(crate) async fn run(
         Some(agent) => agent,
         // A dry run must not start an agent, because that would start nodes.
         None if arguments.dry_run => connect::require_agent(&spec, agent_options).await?,
-        None => connect::find_or_start_agent(&spec, agent_options, environment).await?,
+        None => session.find_or_start_agent(&spec, agent_options).await?,
     };
     let report = connect::status(&mut agent).await?;
     let Some(lineage) = &report.uuid else {
-        ui.line("there is no cluster to destroy");
+        session.line("there is no cluster to destroy");
         return Ok(Outcome::Done);
     };
     if arguments.dry_run {
-        ui.line(&announcement(&report, lineage, "would"));
+        session.line(&announcement(&report, lineage, "would"));
         dry_run::check(&report, report.obstacle_to_destroy())?;
-        ui.line("Nothing was changed. The agents also check the data directories before they stop a node.");
+        session.line("Nothing was changed. The agents also check the data directories before they stop a node.");
         return Ok(Outcome::Done);
     }
-    ui.error(&announcement(&report, lineage, "will"));
-    ui.confirm_name(&spec.name, arguments.confirm.as_ref(), "destroy it")?;
+    session.error(&announcement(&report, lineage, "will"));
+    session.confirm_name(&spec.name, arguments.confirm.as_ref(), "destroy it")?;
     let request =
         DestroyRequest { cluster: spec.name, timeout_ms: base::millis(arguments.timeout) };
     let lines = agent.destroy(request).await?.into_inner();
-    ui.follow(lines, arguments.output).await
+    session.follow(lines, arguments.output).await
 }
 
 fn announcement(report: &StatusReport, lineage: &str, verb: &str) -> String {

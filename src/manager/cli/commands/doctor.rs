@@ -12,7 +12,6 @@ use ops::{
         survey::{Scope, Survey},
         text,
     },
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
     unmanaged::{health, local, log},
@@ -26,7 +25,7 @@ use crate::{
         output_format,
         parsed::Parsed,
     },
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -49,25 +48,21 @@ pub(crate) struct Doctor {
     metrics: MetricsArgs,
 }
 
-pub(crate) async fn run(
-    arguments: &Doctor,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Doctor, session: &mut Session) -> Result<Outcome, Failure> {
     let endpoints = arguments.endpoints.options(&arguments.scope.agent_options.tls)?;
     let diagnosis = match (&arguments.log, &endpoints) {
         (Some(file), _) => log::diagnose(file, std::io::stdin().lock())?,
         (None, Some(options)) => {
-            let (urls, now) = (&arguments.metrics.metrics_urls, environment.clock.wall());
+            let (urls, now) = (&arguments.metrics.metrics_urls, session.environment.clock.wall());
             Box::pin(health::diagnose(options, urls, now)).await?
         }
-        (None, None) => Box::pin(of_hosts(arguments, environment, ui)).await?,
+        (None, None) => Box::pin(of_hosts(arguments, session)).await?,
     };
     match arguments.output {
-        Output::Json => ui.json(&diagnosis)?,
+        Output::Json => session.json(&diagnosis)?,
         Output::Text => {
-            let page = Page::new(WIDTH, ui.has_colour());
-            ui.print(&text(&diagnosis, ui.is_verbose(), page));
+            let page = Page::new(WIDTH, session.has_colour());
+            session.reporter.print(&text(&diagnosis, session.is_verbose(), page));
         }
     }
     Ok(match diagnosis.result {
@@ -77,11 +72,8 @@ pub(crate) async fn run(
 }
 
 /// Checks the managed cluster, or else the etcd on this host.
-async fn of_hosts(
-    arguments: &Doctor,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Diagnosis, Failure> {
+async fn of_hosts(arguments: &Doctor, session: &mut Session) -> Result<Diagnosis, Failure> {
+    let environment = &*session.environment();
     let mut scope = Scope::clone(&arguments.scope);
     scope.spec_file = arguments.argument.clone().unwrap_or(scope.spec_file);
     let mut survey = Box::pin(Survey::start(&scope, environment)).await?;
@@ -90,7 +82,7 @@ async fn of_hosts(
         return Ok(Box::pin(local::diagnose(found, &given, environment.clock.wall())).await);
     }
     if let (Ok((agent, _)), Ok(report)) = (&mut survey.entry, &mut survey.status) {
-        register_and_update(agent, report, &scope.spec_file, environment, ui).await;
+        register_and_update(agent, report, &scope.spec_file, session).await;
     }
     let mut diagnosis = Box::pin(diagnose(&survey)).await;
     if survey.is_unmanaged() {

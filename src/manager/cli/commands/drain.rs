@@ -4,7 +4,6 @@
 use clap::Args;
 use ops::{
     connect,
-    environment::Environment,
     outcome::{FAILED, Failure, NO_AGENT, NO_QUORUM, Outcome, REFUSED, USAGE},
     reporter::{Output, Reporter},
 };
@@ -18,7 +17,7 @@ use wire::agentpb::{DrainRequest, HelloRequest, Progress, agent_client::AgentCli
 use crate::{
     options::{AgentArgs, SpecOption, output_format, parsed::Parsed},
     requests::agent_to_ask,
-    ui::{Ui, confirm},
+    ui::{Session, confirm},
 };
 
 /// How long `undrain` waits for the first agent, which may still be starting after a boot.
@@ -71,19 +70,15 @@ struct Target {
     spec: SpecOption,
 }
 
-pub(crate) async fn run(
-    drain: &Drain,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let mut agent = drain.target.connect(environment, ui).await?;
+pub(crate) async fn run(drain: &Drain, session: &mut Session) -> Result<Outcome, Failure> {
+    let mut agent = drain.target.connect(session).await?;
     let mut request = DrainRequest {
         host: drain.target.host(&mut agent).await?,
         reason: drain.reason.clone(),
         until_reboot: drain.until_reboot,
         dry_run: drain.dry_run,
         now: drain.now,
-        allow_interruption: ui.assumes_yes(),
+        allow_interruption: session.assumes_yes(),
         ..DrainRequest::default()
     };
     if drain.dry_run {
@@ -91,27 +86,23 @@ pub(crate) async fn run(
             NO_QUORUM => Failure::new(REFUSED, failure.text),
             _ => failure,
         })?;
-        return ui.follow_with_message(INTERRUPTED, lines, drain.target.output).await;
+        return session.follow_with_message(INTERRUPTED, lines, drain.target.output).await;
     }
-    if confirm::asks(ui) && interrupts(&mut agent, &request).await {
-        ui.error(&format!("While this host is drained, {}.", agent::DRAIN_INTERRUPTS));
-        if !ui.confirm("Accept the interruption?")? {
+    if confirm::asks(session) && interrupts(&mut agent, &request).await {
+        session.error(&format!("While this host is drained, {}.", agent::DRAIN_INTERRUPTS));
+        if !session.confirm("Accept the interruption?")? {
             return Err(Failure::new(REFUSED, "not confirmed; nothing was changed"));
         }
         request.allow_interruption = true;
     }
-    drain.target.complete(request, drain.timeout, environment, ui).await
+    drain.target.complete(request, drain.timeout, session).await
 }
 
-pub(crate) async fn undrain(
-    undrain: &Undrain,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn undrain(undrain: &Undrain, session: &mut Session) -> Result<Outcome, Failure> {
     let (started, target) = (Instant::now(), &undrain.target);
     let limit = undrain.timeout.min(AGENT_START_MAX);
     let host = loop {
-        match async { target.host(&mut target.connect(environment, ui).await?).await }.await {
+        match async { target.host(&mut target.connect(session).await?).await }.await {
             Err(failure) if failure.code == NO_AGENT && started.elapsed() < limit => {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -119,18 +110,12 @@ pub(crate) async fn undrain(
         }
     };
     let request = DrainRequest { host, undrain: true, ..DrainRequest::default() };
-    target
-        .complete(request, undrain.timeout.saturating_sub(started.elapsed()), environment, ui)
-        .await
+    target.complete(request, undrain.timeout.saturating_sub(started.elapsed()), session).await
 }
 
 impl Target {
-    async fn connect(
-        &self,
-        environment: &Environment,
-        ui: &mut Ui,
-    ) -> Result<AgentClient<Channel>, Failure> {
-        Box::pin(agent_to_ask(&self.spec.file, &self.agent_options, environment, ui)).await
+    async fn connect(&self, session: &mut Session) -> Result<AgentClient<Channel>, Failure> {
+        Box::pin(agent_to_ask(&self.spec.file, &self.agent_options, session)).await
     }
 
     /// The named host, or this machine. The agent that answers may be on another host.
@@ -155,15 +140,14 @@ impl Target {
         &self,
         mut request: DrainRequest,
         limit: Duration,
-        environment: &Environment,
-        ui: &mut Ui,
+        session: &mut Session,
     ) -> Result<Outcome, Failure> {
         let (started, mut reported) = (Instant::now(), String::new());
         let mut interrupts = signal(SignalKind::interrupt())?;
         loop {
             request.timeout_ms = base::millis(limit.saturating_sub(started.elapsed())).max(1);
             let sent = async {
-                let mut agent = self.connect(environment, ui).await?;
+                let mut agent = self.connect(session).await?;
                 let lines = send(&mut agent, request.clone()).await;
                 lines.map(|lines| (agent, lines))
             };
@@ -174,7 +158,7 @@ impl Target {
             let result = match lines {
                 // Dropping the client would close its TLS connection.
                 Ok((_agent, lines)) => {
-                    ui.follow_with_message(INTERRUPTED, lines, self.output).await
+                    session.follow_with_message(INTERRUPTED, lines, self.output).await
                 }
                 Err(failure) => Err(failure),
             };
@@ -184,7 +168,7 @@ impl Target {
                 result => return result,
             };
             if failure.text != reported {
-                ui.error(&format!("retrying: {}", failure.text));
+                session.error(&format!("retrying: {}", failure.text));
                 reported = failure.text;
             }
             if timeout(RETRY_PAUSE, interrupts.recv()).await.is_ok() {

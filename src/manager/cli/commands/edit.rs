@@ -12,7 +12,6 @@ use clap::Args;
 use ops::{
     ca_archive::send::added_recipient,
     connect::{self, applied_files, old_agent},
-    environment::Environment,
     outcome::{Failure, OK, Outcome},
     reporter::{Output, Reporter},
 };
@@ -30,7 +29,7 @@ use crate::{
     certificates::names,
     options::RequestArgs,
     requests,
-    ui::{Ui, confirm},
+    ui::{Session, Ui, confirm},
 };
 
 const CATCH_UP_TRIES: u32 = 5;
@@ -60,52 +59,48 @@ struct Editing<'a> {
     draft: Draft,
 }
 
-pub(crate) async fn run(
-    arguments: &Edit,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Edit, session: &mut Session) -> Result<Outcome, Failure> {
     let RequestArgs { spec, agent_options, .. } = &arguments.request;
-    let mut agent = requests::agent_to_ask(&spec.file, agent_options, environment, ui).await?;
+    let mut agent = requests::agent_to_ask(&spec.file, agent_options, session).await?;
     let base = requests::require_applied(&mut agent).await?;
     let draft = match &arguments.resume {
         Some(file) => Draft::reopen(file, &base)?,
         None => Draft::create(&base)?,
     };
     let mut editing = Editing { arguments, agent, base, draft };
-    let ended = Box::pin(editing.run(environment, ui)).await;
-    let kept = editing.finish(ui).await;
+    let ended = Box::pin(editing.run(session)).await;
+    let kept = editing.finish(session).await;
     match (ended, kept) {
         (Err(failure), Some(kept)) => {
             Err(Failure::new(failure.code, format!("{}\n{kept}", failure.text)))
         }
         (ended, kept) => {
-            kept.iter().for_each(|kept| ui.error(kept));
+            kept.iter().for_each(|kept| session.error(kept));
             ended
         }
     }
 }
 
 impl Editing<'_> {
-    async fn run(&mut self, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    async fn run(&mut self, session: &mut Session) -> Result<Outcome, Failure> {
         let RequestArgs { timeout, output, .. } = self.arguments.request;
-        let Some((edited, plan)) = self.edit_until_valid(ui).await? else {
-            ui.error("the spec is unchanged");
+        let Some((edited, plan)) = self.edit_until_valid(session).await? else {
+            session.error("the spec is unchanged");
             return Ok(Outcome::Done);
         };
-        ui.warnings(&edited.warnings);
-        self.show(&edited, &plan, ui);
+        session.warnings(&edited.warnings);
+        self.show(&edited, &plan, session);
         if !plan.refused.is_empty() {
             return Ok(Outcome::Verdict(Verdict::Refused));
         }
         if self.arguments.dry_run {
             return Ok(Outcome::Done);
         }
-        if !ui.assumes_yes() {
-            confirm::require("Apply this change?", ui)?;
+        if !session.assumes_yes() {
+            confirm::require("Apply this change?", session)?;
         }
         let file = self.draft.path().display();
-        ui.error(&format!("if this command is interrupted, the edit is kept in {file}"));
+        session.error(&format!("if this command is interrupted, the edit is kept in {file}"));
         let request = ApplyRequest {
             // Relative paths keep their meaning only with the same source.
             source: self.base.source.clone(),
@@ -117,12 +112,14 @@ impl Editing<'_> {
             ..ApplyRequest::default()
         };
         let lines = self.agent.apply(reviewed(request)).await?.into_inner();
-        let outcome = ui.follow_apply(lines, output).await?;
+        let outcome = session.follow_apply(lines, output).await?;
         if outcome.code() == OK {
-            Box::pin(names::update(&self.base, &edited.spec, environment, ui)).await?;
+            Box::pin(names::update(&self.base, &edited.spec, session)).await?;
             let (agent, spec) = (&mut self.agent, &edited.spec);
-            Box::pin(crate::removed_users::withdraw_access(agent, &self.base, spec, output, ui))
-                .await?;
+            Box::pin(crate::removed_users::withdraw_access(
+                agent, &self.base, spec, output, session,
+            ))
+            .await?;
         }
         Ok(outcome)
     }

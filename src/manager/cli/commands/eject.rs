@@ -6,7 +6,6 @@ use clap::{ArgGroup, Args};
 use host::problem::ProblemCode;
 use ops::{
     connect,
-    environment::Environment,
     host_files::HostFiles,
     outcome::{Failure, Outcome, REFUSED},
     provision::{
@@ -25,7 +24,7 @@ use crate::{
     certificates::locate::PkiDirArgs,
     options::{AgentArgs, SpecOption, parsed::Parsed},
     requests::require_applied,
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -55,11 +54,8 @@ pub(crate) struct Eject {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &Eject,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Eject, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (file, agent_options) = (&arguments.spec.file, &arguments.agent_options);
     let ejection = arguments.ssh.as_deref().map(|user| Ejection {
         user,
@@ -76,13 +72,13 @@ pub(crate) async fn run(
     let Some(lineage) = connect::lineage(&mut agent).await? else {
         let unmanaged = || Failure::new(REFUSED, "cannot eject: the agents manage no cluster");
         let ejection = ejection.ok_or_else(unmanaged)?;
-        Box::pin(ejection.resume(&spec::load(file)?.spec, ui)).await?;
+        Box::pin(ejection.resume(&spec::load(file)?.spec, session)).await?;
         return Ok(Outcome::Done);
     };
     let applied = require_applied(&mut agent).await?;
     let applied = spec::parse(applied.source.as_ref(), &applied.text)?;
     let plan = Plan::of(&applied.spec, &lineage)?;
-    if applied.spec.pki.is_some() && !keep_ca_key(arguments, environment, ui)? {
+    if applied.spec.pki.is_some() && !keep_ca_key(arguments, session)? {
         let advice = if applied.spec.backup.as_ref().is_some_and(|it| it.include_ca) {
             match arguments.write {
                 Some(_) => {
@@ -93,22 +89,22 @@ pub(crate) async fn run(
         } else {
             "Get `pki/ca` from the machine that has it"
         };
-        ui.warning(&format!(
+        session.warning(&format!(
             "the CA's key was not found on this machine, and you need it to renew the members' certificates. {advice}"
         ));
     }
     if let Some(ejection) = ejection {
-        Box::pin(ejection.run(&mut agent, &applied, plan, ui)).await?;
+        Box::pin(ejection.run(&mut agent, &applied, plan, session)).await?;
         return Ok(Outcome::Done);
     }
     let report = connect::status(&mut agent).await?;
     if let Some(dir) = &arguments.write {
         for file in manual::write(&plan, &report, dir, &*environment.disk)? {
-            ui.line(&format!("wrote {}", file.display()));
+            session.line(&format!("wrote {}", file.display()));
         }
-        ui.line("The cluster is still managed. Follow these instructions to eject it.");
+        session.line("The cluster is still managed. Follow these instructions to eject it.");
     } else if arguments.release && report.has(&ProblemCode::EjectUnfinished) {
-        Box::pin(release(&mut agent, &applied, ui)).await?;
+        Box::pin(release(&mut agent, &applied, session)).await?;
     } else {
         let text = "cannot release the cluster: no agent reports a plain unit. Install the files of `eject --write`, and try again after 10 seconds";
         return Err(Failure::new(REFUSED, text));
@@ -118,7 +114,8 @@ pub(crate) async fn run(
 
 /// Returns whether the CA's key is available. One from `--offline-key` is written to disk with the
 /// hosts' secrets, because the cluster will no longer store them.
-fn keep_ca_key(arguments: &Eject, environment: &Environment, ui: &mut Ui) -> Result<bool, Failure> {
+fn keep_ca_key(arguments: &Eject, session: &mut Session) -> Result<bool, Failure> {
+    let environment = &*session.environment();
     let spec = Some(arguments.spec.file.clone()).filter(|file| !connect::is_missing(file));
     let context = arguments.agent_options.tls.context.clone();
     let Ok(found) = (PkiDirArgs { dir: None, spec, context }).find() else { return Ok(false) };
@@ -129,7 +126,7 @@ fn keep_ca_key(arguments: &Eject, environment: &Environment, ui: &mut Ui) -> Res
         let copies = HostFiles::of(&found.dir);
         found.spec.iter().try_for_each(|it| copies.save(&*environment.disk, it))?;
         disk::replace(&disk::RealDisk, &file, &key)?;
-        ui.error(&format!("wrote {}: the CA's key; keep a safe copy", file.display()));
+        session.error(&format!("wrote {}: the CA's key; keep a safe copy", file.display()));
     }
     Ok(true)
 }

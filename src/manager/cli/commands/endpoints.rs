@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use ops::{
     connect::{self, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::Reporter,
 };
@@ -13,7 +12,7 @@ use spec::ClusterSpec;
 
 use crate::{
     options::{AgentArgs, SpecArgument, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
     variables::{
         TLS_VARIABLES, client_urls, etcdctl_variables, is_readable, json, set_identity, shell,
     },
@@ -49,11 +48,7 @@ pub(crate) enum EndpointsForm {
     Plain,
 }
 
-pub(crate) async fn run(
-    arguments: &Endpoints,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Endpoints, session: &mut Session) -> Result<Outcome, Failure> {
     let (spec, agent) =
         connect::spec_or_applied(&arguments.spec.file(), &arguments.agent_options).await?;
     if agent.is_none()
@@ -61,7 +56,7 @@ pub(crate) async fn run(
         && applied != client_urls(&spec).join(",")
     {
         let file = spec.source.display();
-        ui.warning(&format!(
+        session.warning(&format!(
             "these addresses come from {file}, but the applied spec has {applied}. If your file is outdated, run `etcd-manager spec --write {file}`"
         ));
     }
@@ -72,22 +67,22 @@ pub(crate) async fn run(
             &spec,
             arguments.client.as_deref(),
             &arguments.agent_options,
-            environment,
+            &session.environment,
         )?;
         let password = crate::variables::password_note(&spec, arguments.client.as_deref());
-        note.iter().chain(&password).for_each(|note| ui.error(note));
+        note.iter().chain(&password).for_each(|note| session.error(note));
     }
     match arguments.output {
-        EndpointsForm::Plain => ui.line(&client_urls(&spec).join(",")),
-        EndpointsForm::Json => ui.print(&json(&variables)),
+        EndpointsForm::Plain => session.line(&client_urls(&spec).join(",")),
+        EndpointsForm::Json => session.print(&json(&variables)),
         EndpointsForm::Shell => {
             // Otherwise etcdctl would use variables exported for another cluster.
             let stale: Vec<&str> =
                 TLS_VARIABLES.into_iter().filter(|name| !variables.contains_key(*name)).collect();
             if !stale.is_empty() {
-                ui.line(&format!("unset {}", stale.join(" ")));
+                session.line(&format!("unset {}", stale.join(" ")));
             }
-            ui.print(&shell(&variables));
+            session.print(&shell(&variables));
         }
     }
     Ok(Outcome::Done)

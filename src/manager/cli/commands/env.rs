@@ -3,14 +3,13 @@
 use clap::{Args, ValueEnum};
 use ops::{
     connect,
-    environment::Environment,
     outcome::{Failure, Outcome},
     provision::eject::systemd,
 };
 
 use crate::{
     options::{AgentArgs, SpecOption, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
     variables::{json, lineage, node, or_find, program::ProgramOption, shell},
 };
 
@@ -41,20 +40,16 @@ pub(crate) enum Form {
     Json,
 }
 
-pub(crate) async fn run(
-    env: &Env,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(env: &Env, session: &mut Session) -> Result<Outcome, Failure> {
     let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.agent_options).await?;
     let node = node(&spec, &env.node)?;
     let agent = or_find(agent, &spec, &env.agent_options).await;
-    let lineage = lineage(&spec, agent.clone(), environment).await?;
+    let lineage = lineage(&spec, agent.clone(), session).await?;
     let mut variables = spec::environment(&spec, node, &lineage);
-    if let Some(program) = Box::pin(env.program.resolve(&spec, node, agent, ui)).await {
+    if let Some(program) = Box::pin(env.program.resolve(&spec, node, agent, session)).await {
         variables = program.translate_environment(&variables);
     }
-    ui.print(&match env.format {
+    session.print(&match env.format {
         Form::Shell => shell(&variables),
         Form::Systemd => systemd(&variables),
         Form::Json => json(&variables),

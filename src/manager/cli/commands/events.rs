@@ -10,7 +10,6 @@ use control::Event;
 use host::remote_hosts;
 use ops::{
     connect::{self, offline},
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::Output,
 };
@@ -20,7 +19,7 @@ use wire::agentpb::{EventsRequest, agent_client::AgentClient};
 
 use crate::{
     options::{AgentArgs, output_format, parsed::Parsed},
-    ui::{Ui, text::event_line},
+    ui::{Session, Ui, text::event_line},
 };
 
 /// The polling interval of `--follow`.
@@ -72,15 +71,11 @@ fn since(text: &str) -> Result<Since, String> {
     ops::catalog::restore_point::moment(text).map(Since::Moment).map_err(|it| it.to_string())
 }
 
-pub(crate) async fn run(
-    arguments: &Events,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Events, session: &mut Session) -> Result<Outcome, Failure> {
     let from_ms = arguments.since.map_or(0, |since| match since {
         Since::Ago(ago) => {
             let back = base::millis(ago);
-            base::unix_ms(environment.clock.wall()).saturating_sub(back)
+            base::unix_ms(session.environment.clock.wall()).saturating_sub(back)
         }
         Since::Moment(at) => base::unix_ms(at),
     });
@@ -96,23 +91,23 @@ pub(crate) async fn run(
             let Some(spec) = spec else { return Err(unreachable) };
             if arguments.audit {
                 let logs = [audit::read(&spec.agent.state_dir)];
-                return audit::print(&logs, from_ms, arguments.output, ui);
+                return audit::print(&logs, from_ms, arguments.output, session);
             }
-            let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
+            let state = offline::state(&session.environment.disk, &spec.agent.state_dir)?;
             for event in state.events.iter().filter(|event| is_selected(event)) {
-                show(event, arguments.output, ui)?;
+                show(event, arguments.output, session)?;
             }
             return Ok(Outcome::Done);
         }
     };
     if arguments.audit {
-        return audit::print(&audit::fetch(agent).await?, from_ms, arguments.output, ui);
+        return audit::print(&audit::fetch(agent).await?, from_ms, arguments.output, session);
     }
     let mut after = 0;
     loop {
         for event in newer(&mut agent, after).await? {
             after = after.max(event.number);
-            if is_selected(&event) && !show(&event, arguments.output, ui)? {
+            if is_selected(&event) && !show(&event, arguments.output, session)? {
                 return Ok(Outcome::Done);
             }
         }

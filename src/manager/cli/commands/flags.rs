@@ -3,13 +3,12 @@
 use clap::Args;
 use ops::{
     connect,
-    environment::Environment,
     outcome::{Failure, Outcome},
 };
 
 use crate::{
     options::{AgentArgs, SpecOption, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
     variables::{command, lineage, node, or_find, program::ProgramOption},
 };
 
@@ -25,17 +24,14 @@ pub(crate) struct Flags {
     pub(crate) spec: SpecOption,
 }
 
-pub(crate) async fn run(
-    flags: &Flags,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(flags: &Flags, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.agent_options).await?;
     let node = node(&spec, &flags.node)?;
     let agent = or_find(agent, &spec, &flags.agent_options).await;
-    let lineage = lineage(&spec, agent.clone(), environment).await?;
-    let program = Box::pin(flags.program.resolve(&spec, node, agent, ui)).await;
+    let lineage = lineage(&spec, agent.clone(), session).await?;
+    let program = Box::pin(flags.program.resolve(&spec, node, agent, session)).await;
     let words = spec::command_line(&spec, node, &lineage, &environment.manager, program);
-    ui.print(&command(&words));
+    session.print(&command(&words));
     Ok(Outcome::Done)
 }

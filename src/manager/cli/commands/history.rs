@@ -12,7 +12,6 @@ use ops::{
         discover::BackupSource,
         key_text::{Prefix, escape},
     },
-    environment::Environment,
     key_history::{HistoryReader, IN_BACKUPS, Retained, Span},
     outcome::{Failure, Outcome, USAGE},
     reporter::{Output, Reporter},
@@ -22,7 +21,7 @@ use serde_json::json;
 use crate::{
     options::{AgentArgs, SpecOption, endpoints::EndpointArgs, output_format, parsed::Parsed},
     revisions::{self, RECENT_REVISIONS},
-    ui::Ui,
+    ui::Session,
 };
 
 const LIMITS: &str = "A restore creates every selected key that is missing now, unless its lease has expired. It deletes no key.";
@@ -86,32 +85,28 @@ impl History {
     }
 }
 
-pub(crate) async fn run(
-    arguments: &History,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &History, session: &mut Session) -> Result<Outcome, Failure> {
     if arguments.prefix.is_none() && arguments.subject().is_empty() {
         return Err(Failure::new(USAGE, "KEY is empty. To select all keys, pass --prefix ''"));
     }
     let (file, agent_options) = (&arguments.spec.file, &*arguments.agent_options);
     let mut reader = match arguments.endpoints.options(&agent_options.tls)? {
         Some(options) => Box::pin(HistoryReader::by_endpoints(&options)).await?,
-        None => Box::pin(HistoryReader::managed(file, agent_options, environment)).await?,
+        None => Box::pin(HistoryReader::managed(file, agent_options, &session.environment)).await?,
     };
     let retained = Box::pin(reader.retained()).await?;
     let span = Span::select(retained, arguments.since, arguments.until, reader.revisions_max)?;
     let values = if arguments.values { "--values, " } else { "" };
     let details = format!("{values}{}", arguments.describe());
-    let audited = Audited::start(reader.agent.clone(), "history", details, environment, ui).await;
-    ui.start_progress(arguments.output);
-    print_range(arguments, span, retained, ui);
+    let audited = Audited::start(reader.agent.clone(), "history", details, session).await;
+    session.start_progress(arguments.output);
+    print_range(arguments, span, retained, &mut session.reporter);
     let result = match arguments.prefix {
-        Some(_) => Box::pin(prefix::show(arguments, span, &mut reader, ui)).await,
-        None => Box::pin(key::show(arguments, span, &mut reader, ui)).await,
+        Some(_) => Box::pin(prefix::show(arguments, span, &mut reader, session)).await,
+        None => Box::pin(key::show(arguments, span, &mut reader, session)).await,
     };
-    let result = result.map(|()| revisions::end(ui)).map(|()| Outcome::Done);
-    audited.end(exit_status(&result), "", ui).await;
+    let result = result.map(|()| revisions::end(&mut session.reporter)).map(|()| Outcome::Done);
+    audited.end(exit_status(&result), "", session).await;
     result
 }
 

@@ -34,7 +34,7 @@ use spec::tls::bare;
 use self::stock::Stock;
 use crate::{
     options::{SpecOption, cluster_name},
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 const HOW: &str = "for example: etcd-manager init prod 10.0.0.1 10.0.0.2 10.0.0.3";
@@ -115,22 +115,18 @@ async fn recover(
     request: &SourceRequest<'_>,
     init: &Init,
     hosts: &[String],
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let (file, operator) = (&init.spec.file, init.operator.as_deref());
-    let outcome = Box::pin(from::run(request, file, (hosts, operator), environment, ui)).await?;
+    let outcome = Box::pin(from::run(request, file, (hosts, operator), session)).await?;
     let secrets = request.credentials_file.into_iter().chain(request.key_file);
     secrets.filter(|it| !ops::host_files::is_copy(it)).for_each(pki::gitignore::add_if_near);
     Ok(outcome)
 }
 
-pub(crate) async fn run(
-    init: &Init,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let (name, hosts) = name_and_hosts(init, ui)?;
+pub(crate) async fn run(init: &Init, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
+    let (name, hosts) = name_and_hosts(init, session)?;
     if let Some(from) = &init.from {
         let missing =
             || Failure::new(USAGE, "--from needs the offline key; pass --offline-key FILE");
@@ -142,7 +138,7 @@ pub(crate) async fn run(
             credentials_file,
             cluster: Some(&name),
         };
-        return Box::pin(recover(&request, init, &hosts, environment, ui)).await;
+        return Box::pin(recover(&request, init, &hosts, session)).await;
     }
     let file = std::path::absolute(&init.spec.file)?;
     let protect = if init.protect { PROTECT } else { "" };
@@ -156,8 +152,8 @@ pub(crate) async fn run(
 
     let is_resumed = check_spec_file(&file, &text, environment)?;
 
-    ui.warnings(&loaded.warnings);
-    backups.iter().flat_map(BackupSetup::notes).for_each(|it| ui.error(it));
+    session.warnings(&loaded.warnings);
+    backups.iter().flat_map(BackupSetup::notes).for_each(|it| session.error(it));
 
     let mut rows = Vec::new();
     let mut report = |is_new: bool, path: &Path, what: &str| {
@@ -189,12 +185,12 @@ pub(crate) async fn run(
     if let Some(contexts) = context::path() {
         rows.push(vec!["updated".to_owned(), shown(&contexts), "your contexts".to_owned()]);
     }
-    ui.print(&base::table(&rows));
-    backups.iter().for_each(|setup| ui.line(&setup.advice()));
+    session.print(&base::table(&rows));
+    backups.iter().for_each(|setup| session.line(&setup.advice()));
     if binaries.is_none() {
-        ui.line(NODE_CHOSEN);
+        session.line(NODE_CHOSEN);
     }
-    ui.line(&next_steps(&name, &hosts[0], &init.spec.file, &ledger));
+    session.line(&next_steps(&name, &hosts[0], &init.spec.file, &ledger));
     Ok(Outcome::Done)
 }
 

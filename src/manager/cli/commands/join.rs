@@ -9,13 +9,13 @@ use std::{
 use agent::enrol::Token;
 use clap::Args;
 use ops::{
-    environment::{CONFIG_DIR, Environment},
+    environment::CONFIG_DIR,
     outcome::{Failure, Outcome, USAGE},
     provision::join::{JoinRequest, join, system::cannot},
     reporter::Reporter,
 };
 
-use crate::ui::Ui;
+use crate::ui::{Session, Ui};
 
 const TOKEN_BYTES_MAX: u64 = 256 * 1024;
 
@@ -39,16 +39,12 @@ pub(crate) struct Join {
     stray: Vec<String>,
 }
 
-pub(crate) async fn run(
-    arguments: &Join,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let token = read_token(arguments, ui)?;
+pub(crate) async fn run(arguments: &Join, session: &mut Session) -> Result<Outcome, Failure> {
+    let token = read_token(arguments, session)?;
     let Join { config_dir, no_start, again, .. } = arguments;
     let request =
         JoinRequest { token, config_dir: config_dir.clone(), no_start: *no_start, again: *again };
-    join(request, environment, ui).await
+    join(request, session).await
 }
 
 fn read_token(join: &Join, ui: &mut Ui) -> Result<Token, Failure> {

@@ -11,7 +11,6 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use ops::{
     connect::{self, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     planning,
     provision::{
@@ -29,7 +28,7 @@ use self::{arguments::MemberVerb, list::List};
 use crate::{
     apply_spec,
     edit_spec::{self, Base, EditArgs},
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -46,22 +45,14 @@ enum Verb {
     Change(Box<MemberVerb>),
 }
 
-pub(crate) async fn run(
-    members: Members,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(members: Members, session: &mut Session) -> Result<Outcome, Failure> {
     match members.verb {
-        Verb::List(arguments) => list::run(&arguments, ui).await,
-        Verb::Change(verb) => Box::pin(change(&verb, environment, ui)).await,
+        Verb::List(arguments) => list::run(&arguments, session).await,
+        Verb::Change(verb) => Box::pin(change(&verb, session)).await,
     }
 }
 
-async fn change(
-    verb: &MemberVerb,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+async fn change(verb: &MemberVerb, session: &mut Session) -> Result<Outcome, Failure> {
     let no_ssh = SshOptions::default();
     let (how, ssh) = match verb {
         MemberVerb::Add(add) => (&add.how, &*add.ssh),
@@ -70,7 +61,7 @@ async fn change(
         MemberVerb::Move(change) => (&change.how, &*change.ssh),
     };
     let agent_options = &how.request.agent_options;
-    let base = edit_spec::base(how, ui).await?;
+    let base = edit_spec::base(how, session).await?;
     let edit = match verb {
         MemberVerb::Add(add) => edits::add(add)?,
         MemberVerb::Remove(remove) => edits::remove(remove, &base.before)?,
@@ -79,40 +70,33 @@ async fn change(
     };
     let after = edit::edit(&base.before.spec.source, &base.before.text, &edit)
         .map_err(edit_spec::failure)?;
-    ui.warnings(&after.warnings);
+    session.warnings(&after.warnings);
     let only = after.spec.node(edit.name()).map(|node| node.host.as_str());
     let is_outside = |host: &str| base.before.spec.nodes.iter().all(|node| node.host != host);
     let setup = Setup::new(&after.spec, ssh, agent_options, how.request.output);
     let setup = Setup { only, is_outside: only.is_some_and(is_outside), ..setup };
     if how.dry_run {
-        return Box::pin(edit_spec::dry_run(
-            &base.diff(&after, how),
-            &after,
-            setup,
-            environment,
-            ui,
-        ))
-        .await;
+        return Box::pin(edit_spec::dry_run(&base.diff(&after, how), &after, setup, session)).await;
     }
     let keeps_machine = matches!(verb, MemberVerb::Move(change) if change.keep_data);
     if setup.is_outside && !keeps_machine && !how.no_apply {
         Box::pin(check_enrollable(&after.spec, only, agent_options)).await?;
     }
-    Box::pin(set_up_host(setup, keeps_machine, how, environment, ui)).await?;
+    Box::pin(set_up_host(setup, keeps_machine, how, session)).await?;
     if !how.no_apply {
-        let plan = planning::plan_of(&after, agent_options, environment).await?;
+        let plan = planning::plan_of(&after, agent_options, &session.environment).await?;
         let view = plan.view();
         if plan.refused || view.is_stuck(edit.name()) || !view.missing_binaries.is_empty() {
-            let text = format!("{}\nnothing was written", plan.text_for(ui));
+            let text = format!("{}\nnothing was written", plan.text_for(session.is_verbose()));
             return Err(Failure::new(REFUSED, text));
         }
-        crate::ui::confirm::before_edit(&after, &how.request.agent_options, ui).await?;
+        crate::ui::confirm::before_edit(&after, &how.request.agent_options, session).await?;
     }
-    base.save(&after, how, ui)?;
+    base.save(&after, how, session)?;
     if how.no_apply {
         return Ok(Outcome::Done);
     }
-    Box::pin(apply_edit(base, &edit, after, how, environment, ui)).await
+    Box::pin(apply_edit(base, &edit, after, how, session)).await
 }
 
 /// Refuses a new host that has no agent if this machine cannot enrol it, because the apply would
@@ -139,20 +123,19 @@ async fn set_up_host(
     setup: Setup<'_>,
     keeps_machine: bool,
     how: &EditArgs,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     if setup.options.ssh.is_some() {
-        return ssh::prepare(setup, environment, ui).await.map(drop);
+        return ssh::prepare(setup, session).await.map(drop);
     }
     let Some(host) = setup.only else { return Ok(()) };
     if setup.is_outside && !keeps_machine {
-        enrol::invite(setup.spec, host, environment, ui)?;
+        enrol::invite(setup.spec, host, session)?;
     }
     if how.no_apply {
         return Ok(());
     }
-    enrol::complete(setup.spec, setup.agent_options, environment, ui).await
+    enrol::complete(setup.spec, setup.agent_options, session).await
 }
 
 async fn apply_edit(
@@ -160,22 +143,21 @@ async fn apply_edit(
     edit: &Edit,
     after: Loaded,
     how: &EditArgs,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
     let (before, desired) = (&base.before, after.spec.clone());
     let (ended, is_in_file) =
-        Box::pin(base.apply(after, how, how.request.timeout, environment, ui)).await?;
+        Box::pin(base.apply(after, how, how.request.timeout, session)).await?;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
     let is_kept = |host: &str| desired.nodes.iter().any(|node| node.host == host);
     if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {
-        Box::pin(apply_spec::await_departures(&desired, agent_options, ui)).await;
-        ui.error("The removed host keeps its archived data and its backups. Wipe it (docs/handbook/nodes.md)");
-        ui.error("A client address is gone. Update clients that list the members, such as Patroni's `hosts` and ETCDCTL_ENDPOINTS in each `etcdctl.env`, from `etcd-manager endpoints`. Their credentials stay valid");
+        Box::pin(apply_spec::await_departures(&desired, agent_options, session)).await;
+        session.error("The removed host keeps its archived data and its backups. Wipe it (docs/handbook/nodes.md)");
+        session.error("A client address is gone. Update clients that list the members, such as Patroni's `hosts` and ETCDCTL_ENDPOINTS in each `etcdctl.env`, from `etcd-manager endpoints`. Their credentials stay valid");
     }
     if is_in_file && code != OK {
-        ui.error(&after_failure(file, edit, &before.spec, &desired, agent_options).await);
+        session.error(&after_failure(file, edit, &before.spec, &desired, agent_options).await);
     }
     ended
 }

@@ -5,7 +5,6 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 use ops::{
     endpoints::{EndpointOptions, OptionNames, Password},
-    environment::Environment,
     migrate::{MigrateRequest, migrate, v2_keys::V2Options},
     outcome::{Failure, Outcome},
     reporter::Output,
@@ -13,7 +12,7 @@ use ops::{
 
 use crate::{
     options::{AgentArgs, SpecArgument, output_format, parsed::Convert},
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -78,12 +77,8 @@ impl Convert for Migrate {
     }
 }
 
-pub(crate) async fn run(
-    arguments: Migrate,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    Box::pin(migrate(&arguments.convert(), environment, ui)).await
+pub(crate) async fn run(arguments: Migrate, session: &mut Session) -> Result<Outcome, Failure> {
+    Box::pin(migrate(&arguments.convert(), session)).await
 }
 
 #[derive(Debug, Args)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use ops::{
     catalog::key_text::Prefix,
-    environment::Environment,
     migrate_v2::{self, MigrateV2Request},
     outcome::{Failure, Outcome},
     reporter::Output,
@@ -13,7 +12,7 @@ use ops::{
 
 use crate::{
     options::{AgentArgs, SpecOption, output_format, parsed::Convert},
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -75,10 +74,6 @@ impl Convert for MigrateV2 {
     }
 }
 
-pub(crate) async fn run(
-    arguments: MigrateV2,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    migrate_v2::run(&arguments.convert(), environment, ui).await
+pub(crate) async fn run(arguments: MigrateV2, session: &mut Session) -> Result<Outcome, Failure> {
+    migrate_v2::run(&arguments.convert(), session).await
 }

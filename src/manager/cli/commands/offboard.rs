@@ -11,7 +11,6 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use ops::{
-    environment::Environment,
     offboarding::{Offboarding, Stage},
     outcome::{Failure, HELD, Outcome, REFUSED},
     provision::ssh::shell::user_name,
@@ -19,7 +18,7 @@ use ops::{
 };
 
 use self::job::{Job, RunStep};
-use crate::{options::SpecOption, ui::Ui};
+use crate::{options::SpecOption, ui::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct Offboard {
@@ -71,10 +70,10 @@ impl Done {
 pub(crate) async fn run(
     arguments: &Offboard,
     run_step: RunStep,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
-    let mut job = Job::new(arguments, run_step, environment, ui)?;
+    let environment = &*session.environment();
+    let mut job = Job::new(arguments, run_step, environment, session)?;
     let (pki, disk) = (job.found()?.dir, &*environment.disk);
     let saved = Offboarding::read(&pki, disk)?;
     if let Some(other) = saved.as_ref().filter(|it| it.name != arguments.name) {
@@ -104,7 +103,7 @@ pub(crate) async fn run(
         let is_stop = failure.code == HELD;
         resumable(&job, &record, failure, is_stop)
     })?;
-    job.ui.line(&stops::summary(&record));
+    job.session.line(&stops::summary(&record));
     Ok(Outcome::Done)
 }
 
@@ -121,7 +120,7 @@ async fn begin(job: &mut Job<'_>, record: &Offboarding) -> Result<(), Failure> {
     if record.stage != Stage::Finished
         && let Err(Failure { text, .. }) = Box::pin(job.announce(false)).await
     {
-        job.ui.note(&format!("`status` warns of this run only in this directory: {text}"));
+        job.session.note(&format!("`status` warns of this run only in this directory: {text}"));
     }
     Ok(())
 }

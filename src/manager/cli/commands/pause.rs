@@ -1,13 +1,10 @@
 //! `pause`: pauses cluster changes.
 
 use clap::Args;
-use ops::{
-    environment::Environment,
-    outcome::{Failure, Outcome},
-};
+use ops::outcome::{Failure, Outcome};
 use wire::agentpb::PauseRequest;
 
-use crate::{options::RequestArgs, requests, ui::Ui};
+use crate::{options::RequestArgs, requests, ui::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct Pause {
@@ -18,14 +15,10 @@ pub(crate) struct Pause {
     pub(crate) request: RequestArgs,
 }
 
-pub(crate) async fn run(
-    arguments: &Pause,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Pause, session: &mut Session) -> Result<Outcome, Failure> {
     let request = PauseRequest {
         reason: agent::escape_controls(&arguments.reason),
         ..PauseRequest::default()
     };
-    requests::pause(request, &arguments.request, environment, ui).await
+    requests::pause(request, &arguments.request, session).await
 }

@@ -15,7 +15,6 @@ use clap::{Args, Subcommand, ValueEnum};
 use ops::{
     ca_archive::send,
     certificates::Contact,
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
     reporter::Reporter,
 };
@@ -38,7 +37,7 @@ use crate::{
         records,
     },
     edit_spec,
-    ui::Ui,
+    ui::{Session, Ui},
     variables::PASSWORD_FILE,
 };
 
@@ -158,21 +157,17 @@ pub(crate) enum Step {
     Drop,
 }
 
-pub(crate) async fn run(
-    pki: &Pki,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(pki: &Pki, session: &mut Session) -> Result<Outcome, Failure> {
     let result = match &pki.command {
-        PkiCommand::Init(init) => create_ca(init, environment, ui),
-        PkiCommand::Issue(issue) => Box::pin(issue_certificate(issue, environment, ui)).await,
+        PkiCommand::Init(init) => create_ca(init, session),
+        PkiCommand::Issue(issue) => Box::pin(issue_certificate(issue, session)).await,
         PkiCommand::Rotate(rotate) => match rotate.step {
-            Some(step) => Box::pin(rotate_offline(step, rotate, environment, ui)).await,
-            None => Box::pin(rotate_online(rotate, environment, ui)).await,
+            Some(step) => Box::pin(rotate_offline(step, rotate, session)).await,
+            None => Box::pin(rotate_online(rotate, session)).await,
         },
-        PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, ui)).await,
-        PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, ui)).await,
-        PkiCommand::Show(show) => Box::pin(listing::run(show, environment, ui)).await,
+        PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, session)).await,
+        PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, session)).await,
+        PkiCommand::Show(show) => Box::pin(listing::run(show, session)).await,
     };
     let changed = match &pki.command {
         // An online rotation stores each of its phases.
@@ -183,14 +178,15 @@ pub(crate) async fn run(
         _ => None,
     };
     if let Some(found) = changed.and_then(|location| location.find().ok()) {
-        Box::pin(records::update_stored_ca(&found, environment, ui)).await;
+        Box::pin(records::update_stored_ca(&found, session)).await;
     }
     result
 }
 
-fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+fn create_ca(init: &Init, session: &mut Session) -> Result<Outcome, Failure> {
     let found = init.location.find_for_new()?;
-    let store = Store::open(environment.disk.clone(), &found.dir, &*environment.clock)?;
+    let store =
+        Store::open(session.environment.disk.clone(), &found.dir, &*session.environment.clock)?;
     if let Some(dir) = store.holder_dirs()?.first().filter(|_| !store.authority_file().exists()) {
         let text = format!(
             "{} has certificates from a CA that is elsewhere, and a second CA would not be \
@@ -202,14 +198,14 @@ fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outc
     // The spec in the current directory is matched with the PKI directory only once that exists.
     let mut spec = init.location.find_for_new()?.spec;
     if let Some(spec) = spec.as_mut().filter(|_| !store.authority_file().exists()) {
-        protect(spec, ui)?;
+        protect(spec, session)?;
     }
     let spec = spec.as_ref().filter(|_| init.location.spec.is_some());
     let of_spec = spec.map(|spec| spec.name.clone());
     let name = init.name.clone().or(of_spec).unwrap_or_else(|| "etcd".to_owned());
     let made = store.create(&name)?;
     let what = if made { "created" } else { "kept" };
-    ui.line(&format!("{what:8} {}", store.authority_file().display()));
+    session.line(&format!("{what:8} {}", store.authority_file().display()));
     let Some(spec) = spec else { return Ok(Outcome::Done) };
     let mut hosts: Vec<&str> = Vec::new();
     for node in &spec.nodes {
@@ -225,7 +221,7 @@ fn create_ca(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outc
             lifetime: tls::authority::LEAF_LIFETIME,
             renew: false,
         };
-        print(&store.issue_host(&request, spec.renewal)?, ui);
+        print(&store.issue_host(&request, spec.renewal)?, session);
     }
     Ok(Outcome::Done)
 }
@@ -245,21 +241,17 @@ fn protect(spec: &mut ClusterSpec, ui: &mut Ui) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn issue_certificate(
-    issue: &Issue,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+async fn issue_certificate(issue: &Issue, session: &mut Session) -> Result<Outcome, Failure> {
     let found = issue.location.find()?;
-    let store = found.open(environment)?;
+    let store = found.open(&session.environment)?;
     let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
     let Some(name) = &issue.holder else {
         if found.renews() && !store.expiring()?.is_empty() {
-            records::exchange_if_reachable(&found, &store, Contact::Reading, ui).await;
+            records::exchange_if_reachable(&found, &store, Contact::Reading, session).await;
             store.archive_revoked()?;
         }
-        let outcome = renew_expiring(&store, issue.days.map(days), ui);
-        records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
+        let outcome = renew_expiring(&store, issue.days.map(days), session);
+        records::exchange_if_reachable(&found, &store, Contact::Changing, session).await;
         return outcome;
     };
     // A renewal must not give a user of the gateway a common name.
@@ -280,7 +272,7 @@ async fn issue_certificate(
     let (hosts, renew) = (issue.names.clone(), issue.renew);
     let mut request = IssueRequest { name: name.clone(), holder, hosts, lifetime, renew };
     if holder != Holder::Host {
-        return person::issue(&found, &store, &request, ui).await;
+        return person::issue(&found, &store, &request, session).await;
     }
     if let Some(spec) = &found.spec {
         let known = names_of_host(spec, name);
@@ -292,7 +284,7 @@ async fn issue_certificate(
                 return Err(Failure::new(REFUSED, text));
             }
             check_renewable(&store, &request)?;
-            ui.note(&format!(
+            session.note(&format!(
                 "{name} is not in the spec yet, and is treated as a host. If its URLs will \
                  use other names, add them with --san. For an application, pass `--for client`"
             ));
@@ -306,9 +298,9 @@ async fn issue_certificate(
         return Err(Failure::new(USAGE, text));
     }
     if store.is_enrolled(name) || is_enrolled_elsewhere(&found, &store, &request) {
-        return reissue_online(&found, &store, &request, ui).await;
+        return reissue_online(&found, &store, &request, session).await;
     }
-    print(&store.issue_host(&request, found.spec.and_then(|spec| spec.renewal))?, ui);
+    print(&store.issue_host(&request, found.spec.and_then(|spec| spec.renewal))?, session);
     Ok(Outcome::Done)
 }
 
@@ -370,17 +362,13 @@ async fn reissue_online(
     Ok(Outcome::Done)
 }
 
-async fn rotate_online(
-    rotate: &Rotate,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+async fn rotate_online(rotate: &Rotate, session: &mut Session) -> Result<Outcome, Failure> {
     let found = rotate.location.find()?;
-    let store = found.open(environment)?.without_hosts();
+    let store = found.open(&session.environment)?.without_hosts();
     let agents = Agents::find(&found, &store, None).await?;
     let (distributed, timeout) = (rotate.distributed, rotate.timeout);
     let spec = found.spec.as_ref().filter(|it| send::is_enabled(it));
-    Rotation { store: &store, agents: &agents, spec, distributed, timeout, ui }.run().await
+    Rotation { store: &store, agents: &agents, spec, distributed, timeout, session }.run().await
 }
 
 /// Renews expiring certificates and prints where to copy them. After a failure, it still lists
@@ -442,11 +430,10 @@ fn print(done: &[IssuedFile], ui: &mut Ui) {
 async fn rotate_offline(
     step: Step,
     rotate: &Rotate,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let found = rotate.location.find()?;
-    let store = found.open(environment)?;
+    let store = found.open(&session.environment)?;
     store.check_offline_rotation()?;
     let in_memory = online::spec_for_key_in_memory(&store, found.spec.as_ref())?;
     let (phase, next) = match step {
@@ -470,14 +457,14 @@ async fn rotate_offline(
         found.own_certificate().iter().try_for_each(|it| it.update(&store))?;
     }
     for file in &written {
-        ui.line(&format!("written  {}", file.display()));
+        session.line(&format!("written  {}", file.display()));
     }
     if step == Step::Reissue {
-        records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
-        records::print_missing(&store, records::gap(&store.ledger()?).as_deref(), ui)?;
+        records::exchange_if_reachable(&found, &store, Contact::Changing, session).await;
+        records::print_missing(&store, records::gap(&store.ledger()?).as_deref(), session)?;
     }
     // Enrolled hosts have no directories to copy.
     let next = if store.any_enrolled()?.is_some() { REPLACE_EXPIRED_CA } else { next };
-    ui.line(if written.is_empty() { "nothing to do" } else { next });
+    session.line(if written.is_empty() { "nothing to do" } else { next });
     Ok(Outcome::Done)
 }

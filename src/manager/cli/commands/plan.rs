@@ -2,7 +2,6 @@
 
 use clap::Args;
 use ops::{
-    environment::Environment,
     outcome::{Failure, Outcome},
     provision::ssh::Setup,
     reporter::Output,
@@ -11,7 +10,7 @@ use ops::{
 use crate::{
     apply_spec::{current, preview},
     options::{AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
-    ui::{Ui, confirm},
+    ui::{Session, confirm},
 };
 
 #[derive(Debug, Args)]
@@ -33,15 +32,11 @@ pub(crate) struct Plan {
     pub(crate) output: Output,
 }
 
-pub(crate) async fn run(
-    plan: &Plan,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let loaded = current(&plan.spec.file(), &plan.agent_options, ui).await?.loaded;
+pub(crate) async fn run(plan: &Plan, session: &mut Session) -> Result<Outcome, Failure> {
+    let loaded = current(&plan.spec.file(), &plan.agent_options, session).await?.loaded;
     if plan.revert {
-        confirm::allow_revert(&loaded, ui);
+        confirm::allow_revert(&loaded, session);
     }
     let setup = Setup::new(&loaded.spec, &plan.ssh, &plan.agent_options, plan.output);
-    Box::pin(preview(&loaded, setup, plan.exit_code, environment, ui)).await
+    Box::pin(preview(&loaded, setup, plan.exit_code, session)).await
 }

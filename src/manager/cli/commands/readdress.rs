@@ -4,7 +4,6 @@ use std::{io, time::Duration};
 
 use clap::Args;
 use ops::{
-    environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     provision::{
         readdress::{self, on_host},
@@ -17,7 +16,7 @@ use similar::TextDiff;
 use crate::{
     apply_spec::{ApplySettings, apply_loaded},
     options::{AgentArgs, SpecArgument, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
 };
 
 const PLAN: &str = "Plan: stop all nodes, move the agents, and rebuild the members from the newest log with this spec. The old data directories are archived. The cluster gets a new ID and a higher revision, so clients must restart their watches.";
@@ -48,44 +47,41 @@ pub(crate) struct Readdress {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &Readdress,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Readdress, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     if arguments.on_host {
-        ui.line(&on_host::answer(&io::read_to_string(io::stdin())?, environment).await);
+        session.line(&on_host::answer(&io::read_to_string(io::stdin())?, environment).await);
         return Ok(Outcome::Done);
     }
     let (new, agent_options) = (spec::load(&arguments.spec.file())?, &arguments.agent_options);
-    ui.warnings(&new.warnings);
-    let checked = readdress::Readdress::check(&new, &arguments.ssh, agent_options, environment, ui);
+    session.warnings(&new.warnings);
+    let checked = readdress::Readdress::check(&new, &arguments.ssh, agent_options, session);
     let change = Box::pin(checked).await.map_err(|Failure { code, text, .. }| {
         Failure::new(code, format!("{text}\nno host was changed"))
     })?;
     if let Some(old) = &change.old {
-        ui.print(
+        session.print(
             &TextDiff::from_lines(&old.text, &new.text)
                 .unified_diff()
                 .context_radius(1)
                 .to_string(),
         );
-        ui.line(PLAN);
+        session.line(PLAN);
     } else {
-        ui.line("the agents already have these addresses");
+        session.line("the agents already have these addresses");
     }
     if arguments.dry_run {
         return Ok(Outcome::Done);
     }
     if change.old.is_some() && !arguments.confirm_old_hosts_gone {
-        ui.error(WARNING); // R1
-        if !ui.confirm("Are the machines at the old addresses permanently gone?")? {
+        session.error(WARNING); // R1
+        if !session.confirm("Are the machines at the old addresses permanently gone?")? {
             let text =
                 "no host was changed; to confirm without a prompt, pass `--confirm-old-hosts-gone`";
             return Err(Failure::new(REFUSED, text));
         }
     }
-    let outcome = Box::pin(change.run(arguments.timeout, ui)).await?;
+    let outcome = Box::pin(change.run(arguments.timeout, session)).await?;
     if outcome.code() != OK {
         return Ok(outcome);
     }
@@ -97,5 +93,5 @@ pub(crate) async fn run(
         deadline: None,
         now: true,
     };
-    Box::pin(apply_loaded(new.clone(), how, environment, ui)).await
+    Box::pin(apply_loaded(new.clone(), how, session)).await
 }

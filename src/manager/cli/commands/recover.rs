@@ -18,7 +18,6 @@ use host::problem::{AdvisedCommand, Remedy};
 use ops::{
     catalog::{discover::BackupSource, restore_point::RestorePointSelector},
     connect,
-    environment::Environment,
     outcome::{Failure, NO_QUORUM, Outcome, REFUSED, USAGE},
     provision::ssh::SshOptions,
     reporter::{Output, Reporter},
@@ -31,7 +30,7 @@ use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, agent_cli
 use self::document::{AcceptedLoss, Plan};
 use crate::{
     options::{self, AgentArgs, SpecArgument, output_format, parsed::Parsed},
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 const NO_LOG: &str = "no member has usable data, so the cluster must be restored";
@@ -107,26 +106,22 @@ fn accepted_loss(text: &str) -> Result<AcceptedLoss, String> {
     entries.ok_or_else(|| "expected a number of log entries, or `any`".to_owned())
 }
 
-pub(crate) async fn run(
-    arguments: &Recover,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Recover, session: &mut Session) -> Result<Outcome, Failure> {
     let mut file = arguments.spec.file();
     let hosts = options::split_names(&arguments.confirm_lost, &mut file);
     let named = options::split_names(&arguments.lost, &mut file);
     let spec =
         &Box::pin(connect::current_spec_despite_errors(&file, &arguments.agent_options)).await?;
     if let Some(name) = &arguments.confirm {
-        ui.confirm_name(&spec.name, Some(name), "recover it")?;
+        session.confirm_name(&spec.name, Some(name), "recover it")?;
     }
-    ui.cluster.clone_from(&spec.name);
-    let job = Job { arguments, spec, file: &file, hosts: &hosts, environment };
+    session.cluster.clone_from(&spec.name);
+    let job = Job { arguments, spec, file: &file, hosts: &hosts };
     if arguments.lost.is_empty() {
-        return Box::pin(job.recover(ui)).await;
+        return Box::pin(job.recover(session)).await;
     }
     let named = [named.as_slice(), hosts.as_slice()].concat();
-    Box::pin(lost::recover(Job { hosts: &[], ..job }, &named, ui)).await
+    Box::pin(lost::recover(Job { hosts: &[], ..job }, &named, session)).await
 }
 
 /// One run of `recover`.
@@ -138,14 +133,13 @@ struct Job<'a> {
     file: &'a Path,
     /// The hosts that the operator confirms to be permanently off.
     hosts: &'a [String],
-    environment: &'a Environment,
 }
 
 impl Job<'_> {
     /// Recovers the cluster alone, and shows the whole evidence.
-    async fn recover(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
+    async fn recover(&self, session: &mut Session) -> Result<Outcome, Failure> {
         let Self { arguments, spec, hosts, .. } = *self;
-        let mut agent = self.agent().await?;
+        let mut agent = self.agent(session).await?;
         let probes = connect::answering(spec, hosts, &arguments.agent_options);
         let (evidence, answers) = tokio::join!(self.evidence(&mut agent), probes);
         let mut evidence = evidence?;
@@ -153,50 +147,49 @@ impl Job<'_> {
             evidence.refused = answers.unwrap_or_default();
         }
         if evidence.in_progress != 0 && !arguments.dry_run {
-            return self.resume(&mut agent, evidence.in_progress, ui).await;
+            return self.resume(&mut agent, evidence.in_progress, session).await;
         }
         snapshot_file(arguments)?;
         let plan = Plan::parse(&evidence.json)?;
         if self.needs_backup(&evidence, &plan) {
             if arguments.output == Output::Text {
-                return Box::pin(self.restore_backup(ui)).await;
+                return Box::pin(self.restore_backup(session)).await;
             }
-            ui.error(&format!("{NO_LOG}. {PREVIEW_RESTORE}"));
+            session.error(&format!("{NO_LOG}. {PREVIEW_RESTORE}"));
         }
         let is_last = arguments.dry_run || plan.serves();
         match arguments.output {
-            Output::Json if is_last => ui.line(&evidence.json),
+            Output::Json if is_last => session.line(&evidence.json),
             Output::Json => {}
-            Output::Text => ui.line(evidence.text.trim_end()),
+            Output::Text => session.line(evidence.text.trim_end()),
         }
         if is_last {
             return check_possible(&evidence).map(|()| Outcome::Done);
         }
         let agreed = check_possible(&evidence).and_then(|()| {
-            let limit = consent(arguments, &plan, ui)?;
+            let limit = consent(arguments, &plan, session)?;
             if !arguments.is_confirmed() {
-                announce(hosts, &spec.name, ui);
-                ui.confirm_name(&spec.name, None, "recover it")?;
+                announce(hosts, &spec.name, session);
+                session.confirm_name(&spec.name, None, "recover it")?;
             }
             Ok(limit)
         });
         if agreed.is_err() && arguments.output == Output::Json {
-            ui.line(&evidence.json);
+            session.line(&evidence.json);
         }
-        self.start(&mut agent, evidence.host, agreed?, ui).await
+        self.start(&mut agent, evidence.host, agreed?, session).await
     }
 
-    async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
-        let Self { arguments, spec, environment, .. } = *self;
+    async fn agent(&self, session: &Session) -> Result<AgentClient<Channel>, Failure> {
+        let Self { arguments, spec, .. } = *self;
         if arguments.from_snapshot.is_some() && arguments.agent_options.agent.is_none() {
             // The file is on this machine, so this machine's agent must read it.
-            Box::pin(connect::agent_here(spec, &arguments.agent_options, environment)).await
+            Box::pin(session.agent_here(spec, &arguments.agent_options)).await
         } else if arguments.dry_run {
             // A dry run must not start an agent, because that would start nodes.
             Box::pin(connect::require_agent(spec, &arguments.agent_options)).await
         } else {
-            Box::pin(connect::find_or_start_agent(spec, &arguments.agent_options, environment))
-                .await
+            Box::pin(session.find_or_start_agent(spec, &arguments.agent_options)).await
         }
     }
 
@@ -284,16 +277,16 @@ impl Job<'_> {
     }
 
     /// Restores the latest restorable state, starting from the last verified backup.
-    async fn restore_backup(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
-        let Self { arguments, spec, file, environment, .. } = *self;
+    async fn restore_backup(&self, session: &mut Session) -> Result<Outcome, Failure> {
+        let Self { arguments, spec, file, .. } = *self;
         let accepts = arguments.is_confirmed() && arguments.accept_loss == AcceptedLoss::Any;
-        if !arguments.dry_run && !accepts && (arguments.is_confirmed() || !ui.can_ask()) {
+        if !arguments.dry_run && !accepts && (arguments.is_confirmed() || !session.can_ask()) {
             let text = "nothing was changed: no member has usable data, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
             return Err(Failure::new(REFUSED, text));
         }
         let verb = if arguments.dry_run { "would restore" } else { "will restore" };
-        ui.error(RESCUE);
-        ui.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
+        session.error(RESCUE);
+        session.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
         let restore = RestoreRequest {
             confirm_lost: false,
             ssh: SshOptions::default(),
@@ -316,7 +309,7 @@ impl Job<'_> {
             output: arguments.output,
             source: BackupSource::of_spec(file.to_owned(), arguments.agent_options.tls.clone()),
         };
-        restore::restore(&restore, environment, ui).await
+        restore::restore(&restore, session).await
     }
 }
 

@@ -4,13 +4,12 @@ use std::{io, path::PathBuf};
 
 use clap::Args;
 use ops::{
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter, polling},
     rescue::{self, RescueRequest, Verdict},
 };
 
-use crate::{options::output_format, ui::Ui};
+use crate::{options::output_format, ui::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct Rescue {
@@ -31,25 +30,23 @@ pub(crate) struct Rescue {
     output: Output,
 }
 
-pub(crate) async fn run(
-    arguments: Rescue,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: Rescue, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let Rescue { sources, to, allow_weaker_auth, merge_later, output } = arguments;
     let request = RescueRequest { sources, to, allow_weaker_auth, merge_later };
     let work = rescue::run(&request, environment);
     let rescued = if output == Output::Json {
         let rescued = work.await?;
-        ui.line(&serde_json::to_string_pretty(&rescued).map_err(io::Error::from)?);
+        session.line(&serde_json::to_string_pretty(&rescued).map_err(io::Error::from)?);
         rescued
     } else {
-        ui.start_progress(output);
-        ui.step("Rescuing".to_owned());
-        let rescued = polling(&environment.meter, |it| ui.update(&|| it.to_owned()), work).await;
-        ui.clear();
+        session.start_progress(output);
+        session.step("Rescuing".to_owned());
+        let rescued =
+            polling(&environment.meter, |it| session.update(&|| it.to_owned()), work).await;
+        session.clear();
         let rescued = rescued?;
-        rescue::text::report(&rescued, &request).iter().for_each(|it| ui.line(it));
+        rescue::text::report(&rescued, &request).iter().for_each(|it| session.line(it));
         rescued
     };
     match rescued.report.verdict {

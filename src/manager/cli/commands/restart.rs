@@ -7,14 +7,18 @@ use clap::Args;
 use host::{MemberHealth, MemberReport, MemberState};
 use ops::{
     connect,
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     reporter::Reporter,
 };
 use tonic::transport::Channel;
 use wire::agentpb::{RestartRequest, agent_client::AgentClient};
 
-use crate::{options::RequestArgs, requests::agent_to_ask, restarts::in_turn, ui::Ui};
+use crate::{
+    options::RequestArgs,
+    requests::agent_to_ask,
+    restarts::in_turn,
+    ui::{Session, Ui},
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
@@ -28,20 +32,16 @@ pub(crate) struct Restart {
     pub(crate) request: RequestArgs,
 }
 
-pub(crate) async fn run(
-    restart: &Restart,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(restart: &Restart, session: &mut Session) -> Result<Outcome, Failure> {
     let request_args = &restart.request;
     let mut agent =
-        agent_to_ask(&request_args.spec.file, &request_args.agent_options, environment, ui).await?;
+        agent_to_ask(&request_args.spec.file, &request_args.agent_options, session).await?;
     let Some(node) = restart.node.clone().filter(|_| !restart.all) else {
-        return restart_all(&mut agent, request_args, ui).await;
+        return restart_all(&mut agent, request_args, session).await;
     };
     let request = RestartRequest { node, timeout_ms: request_args.timeout_ms() };
     let lines = agent.restart(request).await?.into_inner();
-    ui.follow(lines, restart.request.output).await
+    session.follow(lines, restart.request.output).await
 }
 
 async fn restart_all(

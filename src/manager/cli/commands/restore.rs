@@ -5,7 +5,6 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 use ops::{
     catalog::key_text::Prefix,
-    environment::Environment,
     outcome::{Failure, Outcome, USAGE},
     reporter::Output,
     restore::{KeySelection, RestoreRequest, restore, restore_by_endpoints},
@@ -16,7 +15,7 @@ use crate::{
         BackupSourceArgs, RestorePointArgs, SshArgs, endpoints::EndpointArgs, output_format,
         parsed::Convert,
     },
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -162,18 +161,14 @@ impl Convert for RestoreArgs {
     }
 }
 
-pub(crate) async fn run(
-    arguments: Restore,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: Restore, session: &mut Session) -> Result<Outcome, Failure> {
     let request = arguments.request;
     if (request.overwrite || request.keys) && !request.is_partial() {
         return Err(Failure::new(USAGE, "--keys or --overwrite needs --prefix or --namespace"));
     }
     let request = request.convert();
     match arguments.endpoints.options(&request.source.agent_options.tls)? {
-        Some(options) => Box::pin(restore_by_endpoints(&options, &request, environment, ui)).await,
-        None => restore(&request, environment, ui).await,
+        Some(options) => Box::pin(restore_by_endpoints(&options, &request, session)).await,
+        None => restore(&request, session).await,
     }
 }

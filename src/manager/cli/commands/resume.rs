@@ -1,13 +1,10 @@
 //! `resume`: resumes cluster changes.
 
 use clap::Args;
-use ops::{
-    environment::Environment,
-    outcome::{Failure, Outcome},
-};
+use ops::outcome::{Failure, Outcome};
 use wire::agentpb::PauseRequest;
 
-use crate::{options::RequestArgs, requests, ui::Ui};
+use crate::{options::RequestArgs, requests, ui::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct Resume {
@@ -15,11 +12,7 @@ pub(crate) struct Resume {
     pub(crate) request: RequestArgs,
 }
 
-pub(crate) async fn run(
-    arguments: &Resume,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Resume, session: &mut Session) -> Result<Outcome, Failure> {
     let request = PauseRequest { resume: true, ..PauseRequest::default() };
-    requests::pause(request, &arguments.request, environment, ui).await
+    requests::pause(request, &arguments.request, session).await
 }

@@ -1,13 +1,10 @@
 //! `start`: starts stopped nodes.
 
 use clap::Args;
-use ops::{
-    environment::Environment,
-    outcome::{Failure, Outcome},
-};
+use ops::outcome::{Failure, Outcome};
 use wire::agentpb::StartRequest;
 
-use crate::{options::RequestArgs, requests::agent_to_ask, ui::Ui};
+use crate::{options::RequestArgs, requests::agent_to_ask, ui::Session};
 
 #[derive(Debug, Args)]
 pub(crate) struct Start {
@@ -17,16 +14,12 @@ pub(crate) struct Start {
     pub(crate) request: RequestArgs,
 }
 
-pub(crate) async fn run(
-    start: &Start,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(start: &Start, session: &mut Session) -> Result<Outcome, Failure> {
     let request_args = &start.request;
     let mut agent =
-        agent_to_ask(&request_args.spec.file, &request_args.agent_options, environment, ui).await?;
+        agent_to_ask(&request_args.spec.file, &request_args.agent_options, session).await?;
     let request =
         StartRequest { nodes: start.nodes.clone(), timeout_ms: request_args.timeout_ms() };
     let lines = agent.start(request).await?.into_inner();
-    ui.follow(lines, start.request.output).await
+    session.follow(lines, start.request.output).await
 }

@@ -39,8 +39,11 @@ use crate::{
         parsed::Parsed,
     },
     overview::Collector,
-    ui::status_table::{StatusView, status_table},
-    ui::{Ui, text::view_for},
+    ui::{
+        Session,
+        status_table::{StatusView, status_table},
+        text::view_for,
+    },
 };
 
 const CHECK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
@@ -137,18 +140,15 @@ pub(crate) fn check(status: &Status, environment: &Environment) -> Result<Plugin
     Ok(PluginOutput::of(&report, base::unix_ms(environment.clock.wall())))
 }
 
-pub(crate) async fn run(
-    status: &Status,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(status: &Status, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     if let Some(options) = status.endpoints.options(&status.agent_options.tls)? {
         let (urls, now) = (&status.metrics.metrics_urls, environment.clock.wall());
         let report =
             Box::pin(ops::unmanaged::health::status(&options, urls, Duration::MAX, now)).await?;
         match status.output {
-            Output::Json => ui.json(&report)?,
-            Output::Text => ui.print(&unmanaged::text(&report, ui.has_colour())),
+            Output::Json => session.json(&report)?,
+            Output::Text => session.reporter.print(&unmanaged::text(&report, session.has_colour())),
         }
         return Ok(Outcome::Done);
     }
@@ -158,13 +158,13 @@ pub(crate) async fn run(
         let (file, timeout) =
             (status.file_for("--wait")?, status.timeout.unwrap_or(TIMEOUT_DEFAULT));
         let poll = |limit| fetch::status_within(limit, file, &status.agent_options);
-        wait::until_healthy(timeout, file, &*environment.clock, ui, poll)?
+        wait::until_healthy(timeout, file, &*environment.clock, &mut session.reporter, poll)?
     } else {
         let mut agent = connect::agent_for(file, &status.agent_options).await?;
         let mut report = connect::status(&mut agent).await?;
         connect::cross_check(&mut report, file, &status.agent_options).await;
         connect::prefer_majority(&mut report, file, &status.agent_options, Duration::MAX).await;
-        register_and_update(&mut agent, &mut report, file, environment, ui).await;
+        register_and_update(&mut agent, &mut report, file, session).await;
         report
     };
     locate_spec_file(&mut report);
@@ -174,22 +174,22 @@ pub(crate) async fn run(
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
     let view = StatusView {
         is_wide: status.wide,
-        has_colour: ui.has_colour(),
+        has_colour: session.has_colour(),
         members,
         ..view_for(file, &status.agent_options)
     };
     if status.watch {
         let collector = Collector::start(file, &status.agent_options, environment).await?;
-        return watch::watch(collector, &view, status.output, ui).await;
+        return watch::watch(collector, &view, status.output, session).await;
     }
     if status.output == Output::Json {
         report.members.retain(|it| view.members.is_empty() || view.members.contains(&it.name));
-        ui.json(&report)?;
+        session.json(&report)?;
         return Ok(Outcome::Done);
     }
-    ui.print(&status_table(&report, &view));
+    session.print(&status_table(&report, &view));
     for text in ops::provision::digests::warnings(&report, file, &*environment.disk) {
-        ui.warning(&text);
+        session.warning(&text);
     }
     Ok(Outcome::Done)
 }

@@ -6,7 +6,6 @@ use clap::Args;
 use host::remote_hosts;
 use ops::{
     connect::{self, offline, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
@@ -16,7 +15,7 @@ use wire::agentpb::{HelloRequest, ShutdownRequest, StopRequest, agent_client::Ag
 use crate::{
     options::{CONNECTION, SpecOption, TlsArgs, output_format, parsed::Parsed},
     requests::load,
-    ui::{Ui, confirm},
+    ui::{Session, confirm},
 };
 
 #[derive(Debug, Args)]
@@ -57,26 +56,22 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 /// Stops nodes. Succeeds without an agent if nothing is running.
-pub(crate) async fn run(
-    stop: &Stop,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(stop: &Stop, session: &mut Session) -> Result<Outcome, Failure> {
     if stop.nodes.is_empty() {
         connect::refuse_on_removed_host(&stop.agent_options()).await?;
     }
     // As a guard against stopping the wrong cluster, stopping all nodes requires the spec file or a
     // confirmation.
     let known = match stop.nodes[..] {
-        [] if !ui.assumes_yes() && !ui.can_ask() => None,
+        [] if !session.assumes_yes() && !session.can_ask() => None,
         _ => connect::known_agent(&stop.spec.file, &stop.agent_options()).await?,
     };
     let agent = match known {
         Some(agent) => Some(agent),
-        None => agent_to_stop(stop, environment, ui).await?,
+        None => agent_to_stop(stop, session).await?,
     };
     let Some(mut agent) = agent else {
-        ui.line("nothing is running");
+        session.line("nothing is running");
         return Ok(Outcome::Done);
     };
     let hello =
@@ -89,10 +84,10 @@ pub(crate) async fn run(
         );
         return Err(Failure::new(REFUSED, text));
     }
-    confirm::before_stop(&mut agent, &stop.nodes, ui).await?;
+    confirm::before_stop(&mut agent, &stop.nodes, session).await?;
     let request = StopRequest { nodes: stop.nodes.clone(), timeout_ms: base::millis(stop.timeout) };
     let lines = agent.stop(request).await?.into_inner();
-    let outcome = ui.follow(lines, stop.output).await?;
+    let outcome = session.follow(lines, stop.output).await?;
     if let Some(hello) = hello.as_ref().filter(|_| outcome.code() == 0) {
         agent.shutdown(ShutdownRequest {}).await?;
         connect::await_gone(hello.pid).await?;
@@ -104,17 +99,16 @@ pub(crate) async fn run(
 /// if nothing is running.
 async fn agent_to_stop(
     stop: &Stop,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
-    let loaded = load(&stop.spec.file, ui)?;
+    let loaded = load(&stop.spec.file, session)?;
     let (agent_options, state_dir) = (stop.agent_options(), &loaded.spec.agent.state_dir);
     if let Some(agent) = connect::find_agent(&loaded.spec, &agent_options).await {
         return Ok(Some(agent));
     }
     let is_local = agent_options.agent.is_none() && remote_hosts(&loaded.spec).is_empty();
-    if is_local && offline::is_stopped(&environment.disk, state_dir)? {
+    if is_local && offline::is_stopped(&session.environment.disk, state_dir)? {
         return Ok(None);
     }
-    connect::find_or_start_agent(&loaded.spec, &agent_options, environment).await.map(Some)
+    session.find_or_start_agent(&loaded.spec, &agent_options).await.map(Some)
 }

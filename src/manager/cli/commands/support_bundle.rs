@@ -20,7 +20,6 @@ use flate2::{Compression, write::GzEncoder};
 use futures::future::join_all;
 use ops::{
     doctor::{self, survey::Survey},
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
@@ -31,8 +30,10 @@ use wire::agentpb::EventsRequest;
 use self::redact::Redactor;
 use crate::{
     options::{ScopeArgs, output_format, parsed::Parsed},
-    ui::Ui,
-    ui::status_table::{StatusView, status_table},
+    ui::{
+        Session,
+        status_table::{StatusView, status_table},
+    },
 };
 
 const EVENTS_MAX: Duration = Duration::from_secs(20);
@@ -65,9 +66,9 @@ type Contents = BTreeMap<String, Result<String, String>>;
 
 pub(crate) async fn run(
     arguments: &SupportBundle,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let now = environment.clock.wall();
     let created = humantime::format_rfc3339_seconds(now).to_string();
     let default = || format!("etcd-manager-support-{}.tar.gz", created.replace(['-', ':'], ""));
@@ -91,14 +92,14 @@ pub(crate) async fn run(
         .and_then(|archive| create(&*environment.disk, &path, &archive));
     written.map_err(|error| cannot_write(&path, &error))?;
     if arguments.output == Output::Json {
-        ui.json(&manifest)?;
+        session.json(&manifest)?;
         return Ok(Outcome::Done);
     }
     for (name, reason) in &manifest.missing {
-        ui.line(&format!("not collected: {name}: {reason}"));
+        session.line(&format!("not collected: {name}: {reason}"));
     }
-    ui.line(&format!("wrote {} ({} files)", manifest.archive, manifest.files.len() + 1));
-    ui.line("It contains host names, addresses and paths. Review it before you share it.");
+    session.line(&format!("wrote {} ({} files)", manifest.archive, manifest.files.len() + 1));
+    session.line("It contains host names, addresses and paths. Review it before you share it.");
     Ok(Outcome::Done)
 }
 

@@ -5,7 +5,6 @@ use std::{path::Path, time::Duration};
 use clap::Args;
 use ops::{
     connect::{self, context, options::AgentOptions},
-    environment::Environment,
     outcome::{Failure, Outcome},
     provision::enrol::tokens::{create, ledger, normal, shown},
     reporter::Reporter,
@@ -14,7 +13,7 @@ use spec::ClusterSpec;
 
 use crate::{
     options::{AgentArgs, SpecOption, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -31,11 +30,7 @@ pub(crate) struct NewToken {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: &NewToken,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &NewToken, session: &mut Session) -> Result<Outcome, Failure> {
     let NewToken { spec: SpecOption { file }, agent_options, .. } = arguments;
     let spec = match Box::pin(connect::current_spec_despite_errors(file, agent_options)).await {
         Ok(spec) => spec,
@@ -46,9 +41,9 @@ pub(crate) async fn run(
     let ledger = ledger(&spec)?;
     let host = normal(host)?;
     let is_member = spec.nodes.iter().any(|node| node.host == host);
-    let token = create(&ledger, &spec, &host, (arguments.ttl, !is_member), environment)?;
-    ledger.save_token(&*environment.disk, &token)?;
-    ui.line(&token.text());
+    let token = create(&ledger, &spec, &host, (arguments.ttl, !is_member), &session.environment)?;
+    ledger.save_token(&*session.environment.disk, &token)?;
+    session.line(&token.text());
     let host = &token.host;
     let next = if is_member {
         "run `etcd-manager apply` here".to_owned()
@@ -58,7 +53,7 @@ pub(crate) async fn run(
              `member move` to replace a host"
         )
     };
-    ui.error(&format!(
+    session.error(&format!(
         "This token for {host} is valid until {}, and is saved in {}.\nPass it to `etcd-manager \
          join` on that host, then {next}.",
         tls::shown_time(token.expires_at()),

@@ -18,10 +18,7 @@ mod view;
 mod tests;
 
 use clap::Args;
-use ops::{
-    environment::Environment,
-    outcome::{Failure, Outcome, USAGE},
-};
+use ops::outcome::{Failure, Outcome, USAGE};
 use tokio::sync::watch;
 
 use self::{
@@ -33,7 +30,7 @@ use self::{
 use crate::{
     options::{AgentArgs, SpecArgument, parsed::Parsed},
     overview::Collector,
-    ui::{Ui, text},
+    ui::{Session, text},
 };
 
 #[derive(Debug, Args)]
@@ -44,7 +41,8 @@ pub(crate) struct Top {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result<Outcome, Failure> {
+pub(crate) async fn run(top: &Top, session: &Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     if !terminal::is_usable() {
         let text = "top needs an interactive terminal. Use `ssh -t` on a remote host, or \
                     `etcd-manager status --watch` for plain text";
@@ -53,7 +51,7 @@ pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result
     let file = top.spec.file();
     let stops = terminal::block_stop_signal()?;
     let collector = Collector::start(&file, &top.agent_options, environment).await?;
-    let (theme, options) = (Theme::detect(ui), text::view_for(&file, &top.agent_options));
+    let (theme, options) = (Theme::detect(session), text::view_for(&file, &top.agent_options));
     let mut screen = Screen::start(stops)?;
     let (mut view, mut tail) = (View::default(), None::<LogTail>);
     let mut polled: Option<watch::Receiver<clients::Busiest>> = None;

@@ -4,14 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use ops::{
-    environment::Environment,
     outcome::{Failure, Outcome},
     provision::ssh::{SshOptions, removal::Removal, shell::user_name},
 };
 
 use crate::{
     options::{AgentArgs, SpecOption, parsed::Parsed},
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -35,11 +34,7 @@ pub(crate) struct Uninstall {
     agent_options: Parsed<AgentArgs>,
 }
 
-pub(crate) async fn run(
-    arguments: Uninstall,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: Uninstall, session: &mut Session) -> Result<Outcome, Failure> {
     let Uninstall { hosts, ssh, programs, dry_run, spec, agent_options } = arguments;
     let removal = Removal {
         hosts: &hosts,
@@ -48,5 +43,5 @@ pub(crate) async fn run(
         agent_options: &agent_options,
         is_dry_run: dry_run,
     };
-    removal.run(environment, ui).await
+    removal.run(session).await
 }

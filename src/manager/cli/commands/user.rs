@@ -8,12 +8,9 @@ mod remove;
 mod rotate;
 
 use clap::{Args, Subcommand};
-use ops::{
-    environment::Environment,
-    outcome::{Failure, Outcome},
-};
+use ops::outcome::{Failure, Outcome};
 
-use crate::ui::Ui;
+use crate::ui::Session;
 
 #[derive(Debug, Args)]
 pub(crate) struct Users {
@@ -38,15 +35,11 @@ enum Verb {
     Remove(remove::Remove),
 }
 
-pub(crate) async fn run(
-    users: &Users,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(users: &Users, session: &mut Session) -> Result<Outcome, Failure> {
     match &users.verb {
-        Verb::Add(it) => Box::pin(add::run(it, environment, ui)).await,
-        Verb::List(it) => list::run(it, ui).await,
-        Verb::Rotate(it) => Box::pin(rotate::run(it, environment, ui)).await,
-        Verb::Remove(it) => Box::pin(remove::run(it, environment, ui)).await,
+        Verb::Add(it) => Box::pin(add::run(it, session)).await,
+        Verb::List(it) => list::run(it, session).await,
+        Verb::Rotate(it) => Box::pin(rotate::run(it, session)).await,
+        Verb::Remove(it) => Box::pin(remove::run(it, session)).await,
     }
 }

@@ -1,13 +1,15 @@
 //! `--offline-key`: finds the key in the option, its variable or the context, and gives a command the
 //! stored CA before it starts.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use clap::{Arg, ArgMatches, Command, parser::ValueSource, value_parser};
 use ops::{
     ca_archive::{send, unlock::unlock},
     connect::{self, context, options::TlsOptions, saved_key},
-    environment::Environment,
     host_files::is_copy,
     outcome::{Failure, USAGE},
     provision::{
@@ -21,6 +23,7 @@ use spec::ClusterSpec;
 use tls::authority::KEY_FILE;
 
 use super::selection::selected;
+use crate::ui::Session;
 
 const ID: &str = "offline-key";
 const VARIABLE: &str = "ETCD_MANAGER_OFFLINE_KEY";
@@ -96,19 +99,18 @@ pub(crate) fn is_needed(file: &Path, tls: &TlsOptions) -> bool {
         && implied(file, tls).is_none()
 }
 
-/// The environment in which the command runs.
-pub(crate) async fn environment(
+/// Adds the command's offline key, and the CA that it unlocks, to the session.
+pub(crate) async fn provide(
     mut matches: &ArgMatches,
-    plain: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Environment, Failure> {
+    session: &mut Session,
+) -> Result<(), Failure> {
     let (mut parent, mut name) = ("", "");
     while let Some((word, inner)) = matches.subcommand() {
         (parent, name, matches) = (name, word, inner);
     }
     let (is_restore, uses_ca) = (name == "restore", uses_ca(parent, name));
     if !uses_ca && !is_restore && parent != "backup" && (parent, name) != ("", "init") {
-        return Ok(plain.clone());
+        return Ok(());
     }
     let ((file, options), dir) = (selected(matches), path(matches, "dir"));
     let given =
@@ -116,14 +118,14 @@ pub(crate) async fn environment(
     let given = given.or_else(|| path(matches, "key_file"));
     let is_given = given.is_some();
     let offline_key = given.or_else(|| implied(&file, &options.tls));
-    let locked = Environment { offline_key, ..plain.clone() };
-    let Some(key_file) = locked.offline_key.as_ref().filter(|_| uses_ca || is_restore) else {
-        return Ok(locked);
+    Arc::make_mut(&mut session.environment).offline_key.clone_from(&offline_key);
+    let Some(key_file) = offline_key.as_ref().filter(|_| uses_ca || is_restore) else {
+        return Ok(());
     };
     // The agents must not choose the recipients of the updated archive.
     let spec = match spec::load(&file) {
         Ok(loaded) => loaded.spec,
-        Err(_) if is_restore || !is_given => return Ok(locked),
+        Err(_) if is_restore || !is_given => return Ok(()),
         Err(_) if connect::is_missing(&file) => {
             let text = "the offline key needs the spec file\nRun this command in its directory, or pass --file";
             return Err(Failure::new(USAGE, text));
@@ -131,16 +133,16 @@ pub(crate) async fn environment(
         Err(errors) => return Err(errors.into()),
     };
     // Only a rebuild signs. Any other restore may have the key of another cluster.
-    if is_restore && pending_rebuild::check_none(&spec, &*plain.disk).is_ok()
+    if is_restore && pending_rebuild::check_none(&spec, &*session.environment.disk).is_ok()
         || !is_given && !send::is_enabled(&spec)
     {
-        return Ok(locked);
+        return Ok(());
     }
-    match Box::pin(unlock(&spec, dir.as_deref(), key_file, &options, &locked, reporter)).await {
+    match Box::pin(unlock(&spec, dir.as_deref(), key_file, &options, session)).await {
         // An implied key also reaches commands that turn out to need no CA.
         Err(Failure { text, .. }) if !is_given && !is_restore => {
-            reporter.warning(&format!("cannot use the offline key {}: {text}", shown(key_file)));
-            Ok(locked)
+            session.warning(&format!("cannot use the offline key {}: {text}", shown(key_file)));
+            Ok(())
         }
         result => result,
     }

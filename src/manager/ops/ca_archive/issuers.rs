@@ -17,7 +17,7 @@ use crate::{
     },
     outcome::Failure,
     provision::enrol::{ledger::Ledger, tokens::enrols_hosts},
-    reporter::Reporter,
+    session::Session,
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub async fn refresh(
     agent: &mut AgentClient<Channel>,
     store: &Store,
     spec: &ClusterSpec,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) {
     if !enrols_hosts(spec) || !(Ledger { pki: store.dir.clone() }).is_in_use() {
         return;
@@ -42,7 +42,7 @@ pub async fn refresh(
     for (host, answer) in hosts.into_iter().zip(answers) {
         let answer = answer.unwrap_or_else(|_elapsed| Err(Failure::failed("no answer")));
         if let Err(Failure { text, .. }) = answer.and_then(|pem| import(store, host, &pem)) {
-            reporter.note(&format!("cannot fetch the current issuer of {host}: {text}"));
+            session.note(&format!("cannot fetch the current issuer of {host}: {text}"));
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     host_files::{self, HostFiles},
     outcome::Failure,
     provision::{enrol::ledger::Ledger, lost_cluster},
-    reporter::Reporter,
+    session::Session,
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -87,12 +87,7 @@ pub fn added_recipient<'a>(old: &ClusterSpec, new: &'a ClusterSpec) -> Option<&'
 
 /// Updates the stored archive after `spec` was applied, if this machine has the spec file and the CA. A
 /// failure is only a warning, because the command's own work is done.
-pub async fn update(
-    agent: &mut AgentClient<Channel>,
-    spec: &ClusterSpec,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) {
+pub async fn update(agent: &mut AgentClient<Channel>, spec: &ClusterSpec, session: &mut Session) {
     // `spec` may have come from the agents, which must not choose the recipients.
     if !is_enabled(spec) || !spec.source.is_file() {
         return;
@@ -100,8 +95,8 @@ pub async fn update(
     let own = spec::load(&spec.source).ok().map(|loaded| loaded.spec);
     let Some(own) = own.filter(|own| own.name == spec.name && is_enabled(own)) else { return };
     let Ok(Some(Ledger { pki })) = Ledger::find(&own) else { return };
-    if let Err(error) = Box::pin(send(agent, &pki, &own, environment, reporter)).await {
-        reporter.error(&error.warning());
+    if let Err(error) = Box::pin(send(agent, &pki, &own, session)).await {
+        session.error(&error.warning());
     }
 }
 
@@ -111,16 +106,16 @@ pub async fn send(
     agent: &mut AgentClient<Channel>,
     pki: &Path,
     spec: &ClusterSpec,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), SendError> {
+    let environment = &*session.environment();
     let Environment { disk, clock, .. } = environment;
     // Without the key, a command changes only records that the agents put in the kit themselves.
     if is_keyless(pki) && disk::read(&**disk, &pki.join(KEY)).is_err() {
         return Ok(());
     }
     let store = Store::open(disk.clone(), pki, &**clock)?;
-    Box::pin(send_from(agent, &store, spec, reporter)).await
+    Box::pin(send_from(agent, &store, spec, session)).await
 }
 
 /// Like [`send`], for a directory that is locked and has the CA's key.
@@ -128,7 +123,7 @@ pub async fn send_from(
     agent: &mut AgentClient<Channel>,
     store: &Store,
     spec: &ClusterSpec,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), SendError> {
     let Store { disk, dir: pki, .. } = store;
     lost_cluster::mark_created(pki, &**disk).map_err(ArchiveError::from)?;
@@ -136,7 +131,7 @@ pub async fn send_from(
     // Adds the records of other workstations. After a failure, the rest of the kit still has them.
     drop(Box::pin(certificates::exchange(agent, pki, &mut ledger, now_ms, Contact::Reading)).await);
     store.save_ledger(&ledger)?;
-    Box::pin(issuers::refresh(agent, store, spec, reporter)).await;
+    Box::pin(issuers::refresh(agent, store, spec, session)).await;
     let archive = CaArchive::collect(store, spec)?;
     archive.mark_known(store).map_err(ArchiveError::from)?;
     let known = known_secrets(store);
@@ -151,7 +146,7 @@ pub async fn send_from(
     }
     let encrypted = archive.encrypt(recipients, &hosts_keys?)?;
     for path in archive.missing_files(spec) {
-        reporter.warning(&format!(
+        session.warning(&format!(
             "a rebuild needs {}, but this machine has no copy to store with the backups. Copy it from a host to {}, and run `etcd-manager apply`",
             path.display(),
             HostFiles::of(pki).source(spec, path).display()
@@ -171,7 +166,7 @@ pub async fn send_from(
         if encrypted.is_encrypted_to(&stored.recipients) && !Box::pin(is_dropped(agent)).await {
             return Err(SendError::UnknownSecrets);
         }
-        reporter.warning("this machine's copies of the hosts' secrets replace those that another workstation stored\nTo compare them with the hosts' files, run `etcd-manager apply --ssh root`");
+        session.warning("this machine's copies of the hosts' secrets replace those that another workstation stored\nTo compare them with the hosts' files, run `etcd-manager apply --ssh root`");
     }
     if applied.is_some_and(|it| !host_files::secrets(&it).is_subset(&host_files::secrets(spec))) {
         return Err(SendError::OutdatedSpec);
@@ -189,7 +184,7 @@ pub async fn send_from(
     if is_keyless(pki)
         && let Err(failure) = last_copy::write(&**disk, pki, &encrypted)
     {
-        reporter.warning(&failure.text);
+        session.warning(&failure.text);
     }
     Ok(())
 }

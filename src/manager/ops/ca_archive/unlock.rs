@@ -19,7 +19,6 @@ use super::{
 };
 use crate::{
     connect::{self, options::AgentOptions},
-    environment::Environment,
     host_files::{HOST_FILES, read_file, write_file},
     outcome::{Failure, NO_AGENT, REFUSED, USAGE},
     provision::{
@@ -31,20 +30,20 @@ use crate::{
         pending_rebuild::PendingRebuild,
         workstation::pki_of,
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 const NEXT_BUNDLE: &str = "next/ca.pem";
 
-/// Returns an environment in which the PKI directory, by default the spec's, can sign and enrol.
+/// Gives the session an environment in which the PKI directory, by default the spec's, can sign and enrol.
 pub async fn unlock(
     spec: &ClusterSpec,
     dir: Option<&Path>,
     key_file: &Path,
     agent_options: &AgentOptions,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Environment, Failure> {
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let environment = &*session.environment();
     let (disk, own) = (&*environment.disk, pki_of(spec)?);
     let keyring =
         Keyring::find(disk, key_file).map_err(|error| Failure::new(USAGE, error.to_string()))?;
@@ -52,7 +51,7 @@ pub async fn unlock(
     let (has_key, is_rebuild) =
         (pki.join(KEY).exists(), PendingRebuild::read(pki, disk)?.is_some());
     if has_key && (is_rebuild || !send::is_enabled(spec)) {
-        return Ok(environment.clone());
+        return Ok(());
     }
     let stored = if is_rebuild {
         let text =
@@ -60,11 +59,11 @@ pub async fn unlock(
         last_copy::read(disk, pki).ok_or_else(|| Failure::new(REFUSED, text))?
     } else {
         match fetch(spec, agent_options, last_copy::read(disk, pki)).await {
-            Ok(None) | Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(environment.clone()),
+            Ok(None) | Err(Failure { code: NO_AGENT, .. }) if has_key => return Ok(()),
             Err(Failure { code: NO_AGENT, text, .. }) => {
                 let missing = || Failure::new(NO_AGENT, text + &from_backups(spec, key_file));
                 let stored = last_copy::read(disk, pki).ok_or_else(missing)?;
-                reporter.note("no agent has sent the stored CA, so this command uses the copy that it last fetched");
+                session.note("no agent has sent the stored CA, so this command uses the copy that it last fetched");
                 stored
             }
             fetched => fetched?.ok_or_else(|| {
@@ -88,7 +87,8 @@ pub async fn unlock(
     }
     let store = Store::open(environment.disk.clone(), pki, &*environment.clock)?;
     let hosts = if is_rebuild { Hosts::Lost } else { Hosts::Running };
-    Ok(Environment { disk: archive.unlock_in(&store, &stored, hosts)?, ..environment.clone() })
+    Arc::make_mut(&mut session.environment).disk = archive.unlock_in(&store, &stored, hosts)?;
+    Ok(())
 }
 
 /// Prefers `own` if the agents trust its CA instead of the one that they store, as after an offline rotation.

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use wire::agentpb::{CheckBackupsRequest, agent_client::AgentClient};
 
-use crate::reporter::Reporter;
+use crate::session::Session;
 
 const ANSWER_MAX: Duration = Duration::from_secs(5 * 60);
 
@@ -15,7 +15,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5 * 60);
 pub async fn report_damage(
     catalog: &Catalog,
     agent: &mut AgentClient<Channel>,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) {
     let Some(suspects) = agent::suspects(catalog) else { return };
     let request = CheckBackupsRequest { id: String::new(), suspects: Some(suspects) };
@@ -25,7 +25,7 @@ pub async fn report_damage(
         Err(_elapsed) => format!("no answer within {ANSWER_MAX:?}"),
     };
     if !cause.is_empty() {
-        reporter.warning(&format!(
+        session.warning(&format!(
             "the damage was not recorded, so `backup list` may still offer those states: {cause}"
         ));
     }

@@ -28,7 +28,7 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// Temporary space per byte of a state: the snapshot, the sorted runs, and the merged runs or the plan.
@@ -110,10 +110,10 @@ pub struct ClusterBackups {
 
 impl Listing {
     /// Prints the problems. They fail the command only if nothing else was found.
-    fn report(mut self, reporter: &mut dyn Reporter) -> Result<Self, Failure> {
+    fn report(mut self, session: &mut Session) -> Result<Self, Failure> {
         let last = self.problems.pop_if(|_| self.sources.is_empty());
         for problem in &self.problems {
-            reporter.warning(&problem.text);
+            session.warning(&problem.text);
         }
         last.map_or(Ok(self), Err)
     }
@@ -177,10 +177,9 @@ pub(crate) fn is_workstation(spec: &ClusterSpec) -> bool {
 /// location is reported and skipped.
 pub async fn listed(
     backup_source: &BackupSource,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Listing, Failure> {
-    list(backup_source, false, environment, reporter).await
+    list(backup_source, false, session).await
 }
 
 /// Set `flushes` when the result selects a state: that needs the latest writes and the cluster's
@@ -188,13 +187,12 @@ pub async fn listed(
 async fn list(
     backup_source: &BackupSource,
     flushes: bool,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Listing, Failure> {
     let selected = backup_source.from.as_deref().map(|from| selected_cluster(from).ok_or(from));
     let selected = match selected.transpose() {
         Ok(selected) => selected,
-        Err(from) => return listed_in(from, backup_source, environment, reporter),
+        Err(from) => return listed_in(from, backup_source, session),
     };
     let spec = spec_of(backup_source).await?;
     let mut agent = agents::connect(&spec, &backup_source.agent_options).await;
@@ -206,12 +204,12 @@ async fn list(
         }
         Ok(agent) => connect::lineage(agent).await?,
         // Listing must work even if the records are damaged.
-        Err(_) => offline::state(&environment.disk, &spec.agent.state_dir).map_or_else(
+        Err(_) => offline::state(&session.environment.disk, &spec.agent.state_dir).map_or_else(
             |failure| if flushes { Err(failure) } else { Ok(None) },
             |it| Ok(it.lineage().cloned()),
         )?,
     };
-    let mut listing = listed_everywhere(&spec, backup_source, agent, environment, reporter).await?;
+    let mut listing = listed_everywhere(&spec, backup_source, agent, session).await?;
     if let Some(name) = selected {
         listing.sources.retain(|source| source.store.directory_name() == name);
         if listing.sources.is_empty() {
@@ -239,16 +237,15 @@ fn selected_cluster(from: &Path) -> Option<&str> {
 /// backups must belong to one cluster.
 pub async fn list_cluster_backups(
     backup_source: &BackupSource,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<ClusterBackups, Failure> {
-    let mut listing = list(backup_source, true, environment, reporter).await?;
+    let mut listing = list(backup_source, true, session).await?;
     let sources = std::mem::take(&mut listing.sources);
     let (others, own): (Vec<_>, Vec<_>) =
         sources.into_iter().partition(|it| listing.is_earlier(it));
     if let (None, Some(ListedLocation { store, .. })) = (own.first(), others.first()) {
         let (location, name) = (store.dir().display(), store.directory_name());
-        reporter.error(&format!(
+        session.error(&format!(
             "{location} has backups of an earlier cluster of this name; pass `--from {name}` to use them"
         ));
     }
@@ -259,14 +256,14 @@ pub async fn list_cluster_backups(
 fn listed_in(
     from: &Path,
     backup_source: &BackupSource,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Listing, Failure> {
+    let environment = &*session.environment();
     let spec = spec::load(&backup_source.spec_file).ok().map(|loaded| loaded.spec);
     let backup_spec = spec.as_ref().and_then(|spec| spec.backup.as_ref());
     let reader = Reader::new(backup_source, spec.as_ref(), environment);
     let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
-        Some(Ok(url)) => reader.object_store(&url, reporter),
+        Some(Ok(url)) => reader.object_store(&url, session),
         Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
         None => reader.dir(from).into_iter().collect(),
     };
@@ -278,7 +275,7 @@ fn listed_in(
     if let Some(ListedLocation { store, .. }) = sources.iter().find(is_shared)
         && spec.as_ref().is_some_and(|spec| !remote_hosts(spec).is_empty())
     {
-        reporter.warning(&format!(
+        session.warning(&format!(
             "only this host's files are read, and other hosts may have later states. `--from {}` reads them all",
             store.directory_name()
         ));
@@ -290,9 +287,9 @@ async fn listed_everywhere(
     spec: &ClusterSpec,
     backup_source: &BackupSource,
     agent: Result<AgentClient<Channel>, Failure>,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Listing, Failure> {
+    let environment = &*session.environment();
     let mut listing = Listing {
         is_everywhere: true,
         environment: Some(environment.clone()),
@@ -310,7 +307,7 @@ async fn listed_everywhere(
             }
         } else if !backup_spec.is_staging && !is_workstation {
             let to = to.display();
-            reporter.error(&format!(
+            session.error(&format!(
                 "{to} does not exist: no backup has been taken yet, or its disk is not mounted"
             ));
         }
@@ -323,9 +320,9 @@ async fn listed_everywhere(
         listing.problems.splice(..0, unreadable);
     }
     for url in backup_spec.stores.iter().filter(|_| !has_stores) {
-        match reader.object_store(url, reporter) {
+        match reader.object_store(url, session) {
             Ok(found) if found.is_empty() => {
-                reporter.error(&format!("{url} has no backup of cluster {:?}", spec.name));
+                session.error(&format!("{url} has no backup of cluster {:?}", spec.name));
             }
             Ok(found) => listing.sources.extend(found),
             Err(failure) => listing.problems.push(failure),
@@ -340,7 +337,7 @@ async fn listed_everywhere(
     });
     ListedLocation::merge_shared(&mut listing.sources);
     listing.keep_deltas = backup_spec.deltas.map(|_| backup_spec.keep.deltas);
-    listing.report(reporter)
+    listing.report(session)
 }
 
 /// What the agents have listed.

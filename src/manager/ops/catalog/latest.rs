@@ -12,7 +12,7 @@ use crate::{
     audit, connect,
     consent::{self, Consent},
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// Refuses a backup that follows a loss of data, unless an option has selected it.
@@ -42,7 +42,7 @@ pub fn confirm(
     selector: &RestorePointSelector,
     point: &RestorePoint<'_>,
     is_dry_run: bool,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     // The state at a time has a note unless it is known exactly.
     let is_last = selector.is_latest() || selector.at.is_some() && point.note.is_some();
@@ -55,9 +55,9 @@ pub fn confirm(
     );
     let consent = Consent { danger: &danger, options: &["--revision", &revision] };
     if !selector.accepts_loss {
-        return consent.require(is_dry_run, reporter);
+        return consent.require(is_dry_run, session);
     }
-    if consent.is_given(is_dry_run, reporter)? {
+    if consent.is_given(is_dry_run, session)? {
         return Ok(());
     }
     // `recover` has no option that selects a state.

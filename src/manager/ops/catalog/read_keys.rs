@@ -21,7 +21,7 @@ use crate::{
     },
     environment::Environment,
     outcome::Failure,
-    reporter::Reporter,
+    session::Session,
 };
 
 /// A state that the catalog offers.
@@ -91,15 +91,15 @@ impl<'a> ExactState<'a> {
         &mut self,
         prefix: &[u8],
         scratch: &Scratch,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<SortedKeys, Failure> {
         let (backups, selector) = (self.backups, self.selector.clone());
         let (catalog, reported) = (&backups.catalog, fault_lines(&backups.catalog).len());
         let (point, keys) = choose_and_read(backups, request(&selector, self.now), |point| {
             let (revision, backup) = (point.state.revision, point.manifest.id);
-            reporter.step(format!("Reading revision {revision} from backup {backup}"));
+            session.step(format!("Reading revision {revision} from backup {backup}"));
             let query = KeyQuery { revision, prefix, scratch };
-            let keys = reporter.metered(catalog.meter(), |progress| {
+            let keys = session.metered(catalog.meter(), |progress| {
                 catalog.keys_at(point.manifest, query, progress)
             });
             keys.map_err(|error| match error {
@@ -108,7 +108,7 @@ impl<'a> ExactState<'a> {
             })
         })?;
         for fault in fault_lines(catalog).iter().skip(reported) {
-            reporter.aside(&format!("warning: used other files because of {fault}"));
+            session.aside(&format!("warning: used other files because of {fault}"));
         }
         *self = Self::new(backups, point, &selector, self.now);
         Ok(keys)

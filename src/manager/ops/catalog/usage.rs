@@ -27,9 +27,8 @@ use crate::{
         },
     },
     connect,
-    environment::Environment,
     outcome::{Failure, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// The default period of growth and writes. It is the default of `keep-deltas`.
@@ -57,13 +56,12 @@ pub struct UsageRequest {
 pub async fn of_backups(
     source: &BackupSource,
     request: &UsageRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<UsageReport, Failure> {
-    let (spec, status) = Box::pin(ask_cluster(source, request, reporter)).await?;
+    let (spec, status) = Box::pin(ask_cluster(source, request, session)).await?;
     let status = status.filter(|_| request.id.is_none());
-    let backups = Box::pin(list_cluster_backups(source, environment, reporter)).await?;
-    let (catalog, now) = (&backups.catalog, environment.clock.wall());
+    let backups = Box::pin(list_cluster_backups(source, session)).await?;
+    let (catalog, now) = (&backups.catalog, session.environment.clock.wall());
     let selector = RestorePointSelector {
         id: request.id.clone(),
         ..RestorePointSelector::latest_restorable()
@@ -87,8 +85,8 @@ pub async fn of_backups(
         let compacted = current.and_then(|it| it.compacted);
         let period = UsagePeriod { since, until, compacted: compacted.unwrap_or(0) };
         let bytes = point.bytes.max(catalog.snapshot_bytes(&since));
-        let scratch = read_keys::scratch(spec.as_ref(), bytes, environment)?;
-        let (usage, gaps) = read(catalog, period, &request.query, &scratch, reporter)?;
+        let scratch = read_keys::scratch(spec.as_ref(), bytes, &session.environment)?;
+        let (usage, gaps) = read(catalog, period, &request.query, &scratch, session)?;
         let mut report = UsageReport::new(
             usage,
             &request.query,
@@ -120,10 +118,10 @@ fn read(
     period: UsagePeriod<'_>,
     query: &UsageQuery,
     scratch: &Scratch,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(KeyUsage, Vec<RevisionGap>), Failure> {
-    reporter.step(format!("Reading backup {}", period.until.manifest.id));
-    let usage = reporter
+    session.step(format!("Reading backup {}", period.until.manifest.id));
+    let usage = session
         .metered(catalog.meter(), |progress| catalog.usage(period, query, scratch, progress));
     usage.map_err(|error| match error {
         ReplayError::Scratch(error) => read_keys::scratch_failed(scratch, &error),
@@ -136,7 +134,7 @@ fn read(
 async fn ask_cluster(
     source: &BackupSource,
     request: &UsageRequest,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(Option<ClusterSpec>, Option<StatusReport>), Failure> {
     if source.from.is_some() {
         return Ok((spec::load(&source.spec_file).ok().map(|loaded| loaded.spec), None));
@@ -155,7 +153,7 @@ async fn ask_cluster(
     let mut status =
         timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
     if request.id.is_none() && status.as_ref().is_some_and(awaits_backup) {
-        reporter.step("Waiting for the first backup since the restore or recovery".to_owned());
+        session.step("Waiting for the first backup since the restore or recovery".to_owned());
         let started = Instant::now();
         while status.as_ref().is_some_and(awaits_backup) && started.elapsed() < FIRST_BACKUP_MAX {
             sleep(POLL_INTERVAL).await;
@@ -236,9 +234,9 @@ fn baseline<'a>(catalog: &'a Catalog, until: Route<'a>, start_ms: u64) -> (Route
 pub fn of_snapshot(
     path: &Path,
     query: &UsageQuery,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<UsageReport, Failure> {
+    let environment = &*session.environment();
     let (disk, name) = (&*environment.disk, path.display());
     let invalid = |error: io::Error| {
         let cause = match error.kind() {
@@ -250,11 +248,11 @@ pub fn of_snapshot(
     };
     let bytes = disk.open(path, Open::Read).and_then(|it| it.len()).map_err(invalid)?;
     let scratch = read_keys::scratch(None, bytes, environment)?;
-    reporter.step(format!("Reading {name}"));
+    session.step(format!("Reading {name}"));
     let lacks_checksum = |bytes: u64| bytes.is_multiple_of(512);
     let (facts, file) =
         read_keys::open_snapshot(disk, path, &scratch, lacks_checksum).map_err(invalid)?;
-    measure_snapshot(file, path, facts.revision, query, &scratch, reporter)
+    measure_snapshot(file, path, facts.revision, query, &scratch, session)
 }
 
 /// Measures a checked snapshot of `revision`. `path` is only used in errors.
@@ -264,10 +262,10 @@ pub(crate) fn measure_snapshot(
     revision: i64,
     query: &UsageQuery,
     scratch: &Scratch,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<UsageReport, Failure> {
     let (bytes, name) = (file.len()?, path.display());
-    let mut progress = |records| reporter.update(&|| format!("{records} records"));
+    let mut progress = |records| session.update(&|| format!("{records} records"));
     let (usage, compacted) = backup::snapshot_usage(file, path, query, scratch, &mut progress)
         .map_err(|error| {
             Failure::failed(format!("cannot measure {name}: {}", ErrorChain(&error)))

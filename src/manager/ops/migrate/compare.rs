@@ -5,7 +5,7 @@ use client::{Client, ClientError};
 use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use super::{error::MigrateError, source::SourceCluster};
-use crate::reporter::Reporter;
+use crate::session::Session;
 
 /// Limits of one range request, which the source builds in memory.
 const BATCH_KEYS: usize = 4000;
@@ -24,7 +24,7 @@ pub(super) async fn compare(
     revision: i64,
 
     source: &mut SourceCluster,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<u64, MigrateError> {
     let (mut start, mut next, mut count) = (UNBOUNDED.to_vec(), keys.next_key()?, 0_u64);
     // A revision bump leaves a row with an empty key, which no client can read or write.
@@ -44,7 +44,7 @@ pub(super) async fn compare(
             .read(async |member| compare_range(member, &start, &end, &batch, revision).await);
         compared.await.map_err(|error| if_compacted(error, revision))?;
         count += batch.len() as u64;
-        reporter.update(&|| format!("{count} keys"));
+        session.update(&|| format!("{count} keys"));
         if next.is_none() {
             break;
         }

@@ -17,7 +17,7 @@ use super::{
     source::{self, SourceCluster},
     workspace::{MigrationState, Opening, Workspace},
 };
-use crate::{endpoints::members::check_cluster, reporter::Reporter};
+use crate::{endpoints::members::check_cluster, session::Session};
 
 /// How often in a row a compaction or a damaged file may restart the work.
 const ATTEMPTS_MAX: u32 = 5;
@@ -90,17 +90,17 @@ impl Copier {
     pub(super) async fn synchronize(
         &mut self,
         round: Round,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Verified, MigrateError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match Box::pin(self.try_synchronize(round, reporter)).await {
+            match Box::pin(self.try_synchronize(round, session)).await {
                 Err(MigrateError::Stale(reason)) if attempts < ATTEMPTS_MAX => {
-                    self.invalidate(&reason, reporter)?;
+                    self.invalidate(&reason, session)?;
                 }
                 Err(error @ MigrateError::Compacted(_)) if attempts < ATTEMPTS_MAX => {
-                    reporter.aside(&format!("{error}; comparing a later revision"));
+                    session.aside(&format!("{error}; comparing a later revision"));
                 }
                 Err(error @ MigrateError::Differs { .. }) => {
                     self.state.access = None;
@@ -115,24 +115,24 @@ impl Copier {
     async fn try_synchronize(
         &mut self,
         round: Round,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Verified, MigrateError> {
         if self.base.is_none() && self.state.access.is_some() {
-            self.resume(reporter).await?;
+            self.resume(session).await?;
         }
         let access = self.source.access().await?;
         if self.state.access.as_ref().is_some_and(|copied| *copied != access) {
-            self.invalidate("the source's users or roles have changed", reporter)?;
+            self.invalidate("the source's users or roles have changed", session)?;
         } else if self.base.is_some() && round == Round::CutOver && access.hides_passwords() {
-            self.invalidate("the source does not report password changes", reporter)?;
+            self.invalidate("the source does not report password changes", session)?;
         }
         if self.base.is_none() {
-            self.download(access.clone(), reporter).await?;
+            self.download(access.clone(), session).await?;
         }
         let until = self.current().await?.0;
-        reporter.step("catching up with the source".to_owned());
+        session.step("catching up with the source".to_owned());
         loop {
-            self.follow(&|revision| revision >= until, reporter).await?;
+            self.follow(&|revision| revision >= until, session).await?;
             if self.backlog.revision() >= until {
                 break;
             }
@@ -146,16 +146,16 @@ impl Copier {
         if let Some(verified) = unchanged.filter(|_| round == Round::Early) {
             return Ok(verified);
         }
-        reporter.step(format!("verifying the copy at revision {revision} against the source"));
+        session.step(format!("verifying the copy at revision {revision} against the source"));
         if !is_merged {
             self.merge(leases.clone()).await?;
         }
         let keys = self.workspace.run(Workspace::keys).await.map_err(stale_if_damaged)?;
-        let keys = compare(keys, revision, &mut self.source, reporter).await?;
+        let keys = compare(keys, revision, &mut self.source, session).await?;
         let count = leases.len();
         let text = format!("verified at revision {revision}: {keys} keys and {count} leases");
         let fields = json!({ "revision": revision, "keys": keys, "leases": count });
-        announce(reporter, "verified", fields, &text);
+        announce(session, "verified", fields, &text);
         let bytes = self.workspace.copy_bytes()?;
         Ok(self.verified.insert(Verified { revision, keys, leases, access, bytes }).clone())
     }
@@ -164,23 +164,23 @@ impl Copier {
     pub(super) async fn keep_up(
         &mut self,
         is_done: &dyn Fn() -> bool,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), MigrateError> {
         let mut is_announced = false;
         while !is_done() {
             if !std::mem::replace(&mut is_announced, true) {
-                reporter.step("following the source".to_owned());
+                session.step("following the source".to_owned());
             }
             let deadline = Instant::now() + ACCESS_INTERVAL;
-            match self.follow(&|_| is_done() || Instant::now() > deadline, reporter).await {
-                Err(MigrateError::Stale(reason)) => self.invalidate(&reason, reporter)?,
+            match self.follow(&|_| is_done() || Instant::now() > deadline, session).await {
+                Err(MigrateError::Stale(reason)) => self.invalidate(&reason, session)?,
                 followed => followed?,
             }
             if !is_done()
                 && (self.unmerged_bytes > UNMERGED_BYTES_MAX
                     || self.state.access != Some(self.source.access().await?))
             {
-                self.synchronize(Round::Early, reporter).await?;
+                self.synchronize(Round::Early, session).await?;
                 is_announced = false;
             }
         }
@@ -188,17 +188,17 @@ impl Copier {
     }
 
     /// Marks the copy as unusable. Its files stay until a new snapshot replaces them.
-    fn invalidate(&mut self, reason: &str, reporter: &mut dyn Reporter) -> io::Result<()> {
-        reporter.aside(&format!("a new snapshot is needed: {reason}"));
+    fn invalidate(&mut self, reason: &str, session: &mut Session) -> io::Result<()> {
+        session.aside(&format!("a new snapshot is needed: {reason}"));
         (self.state.access, self.base) = (None, None);
         self.workspace.save(&self.state)
     }
 
-    async fn resume(&mut self, reporter: &mut dyn Reporter) -> Result<(), MigrateError> {
+    async fn resume(&mut self, session: &mut Session) -> Result<(), MigrateError> {
         let (base, end) = self.workspace.run(Workspace::load).await.map_err(stale_if_damaged)?;
         (self.base, self.backlog) = (Some(base), Backlog::new(Recording::new(end, 0)));
         let text = format!("resuming with the copy at revision {}", end.revision);
-        announce(reporter, "resumed", json!({ "revision": end.revision }), &text);
+        announce(session, "resumed", json!({ "revision": end.revision }), &text);
         self.current().await.map(drop)
     }
 
@@ -217,14 +217,14 @@ impl Copier {
     async fn download(
         &mut self,
         access: Access,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), MigrateError> {
-        reporter.step("copying a snapshot of the source".to_owned());
+        session.step("copying a snapshot of the source".to_owned());
         let (workspace, cluster) = (&self.workspace, self.source.cluster());
         let received = self
             .source
             .members
-            .read(async |member| receive(member, cluster, workspace, reporter).await);
+            .read(async |member| receive(member, cluster, workspace, session).await);
         let bytes = received.await?;
         let base = self.workspace.run(Workspace::finish).await.map_err(stale_if_damaged)?;
         self.state.access = Some(access);
@@ -232,7 +232,7 @@ impl Copier {
         (self.base, self.backlog) = (Some(base), Backlog::new(Recording::new(base, 0)));
         (self.unmerged_bytes, self.verified) = (0, None);
         let text = format!("copied {} at revision {}", shown_bytes(bytes), base.revision);
-        announce(reporter, "snapshot", json!({ "revision": base.revision, "bytes": bytes }), &text);
+        announce(session, "snapshot", json!({ "revision": base.revision, "bytes": bytes }), &text);
         Ok(())
     }
 
@@ -250,20 +250,20 @@ impl Copier {
     async fn follow(
         &mut self,
         is_done: &dyn Fn(i64) -> bool,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), MigrateError> {
         let mut failures = 0;
         while !self.should_stop(is_done) {
             let (current, member) = self.current().await?;
             let before = self.backlog.revision();
-            let watched = Box::pin(self.watch(&member, current, is_done, reporter)).await;
+            let watched = Box::pin(self.watch(&member, current, is_done, session)).await;
             self.flush()?;
             let Err(error) = watched else { continue };
             failures = if self.backlog.revision() > before { 1 } else { failures + 1 };
             if !error.is_transient() || failures > WATCH_FAILURES_MAX {
                 return Err(error);
             }
-            reporter.aside(&format!("warning: {error}; reconnecting"));
+            session.aside(&format!("warning: {error}; reconnecting"));
             self.source.members.fail_over(error).await?;
         }
         Ok(())
@@ -279,7 +279,7 @@ impl Copier {
         member: &Client,
         mut current: i64,
         is_done: &dyn Fn(i64) -> bool,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), MigrateError> {
         let mut watch = member.watch_all_in_fragments(self.backlog.resume().into()).await?;
         let mut polls = interval(POLL);
@@ -303,7 +303,7 @@ impl Copier {
             }
             if flushed.elapsed() > FLUSH_INTERVAL {
                 self.flush()?;
-                show_lag(self.backlog.revision(), current, reporter);
+                show_lag(self.backlog.revision(), current, session);
                 flushed = Instant::now();
             } else if self.backlog.bytes() > FLUSH_BYTES {
                 self.flush()?;
@@ -349,12 +349,12 @@ async fn receive(
     member: &Client,
     cluster: ClusterId,
     workspace: &Workspace,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<u64, MigrateError> {
     // This checks the ID of its cluster.
     source::revision(member, cluster).await?;
     let progress = |bytes: u64, total: u64| {
-        reporter.update(&|| format!("{} of {}", shown_bytes(bytes), shown_bytes(total)));
+        session.update(&|| format!("{} of {}", shown_bytes(bytes), shown_bytes(total)));
     };
     workspace.reception().run(member, progress).await.map_err(|error| match error {
         SnapshotError::Client(error) => MigrateError::Client(error),
@@ -376,28 +376,23 @@ fn stale_if_damaged(error: io::Error) -> MigrateError {
     }
 }
 
-fn announce(
-    reporter: &mut dyn Reporter,
-    kind: &'static str,
-    fields: serde_json::Value,
-    text: &str,
-) {
-    if reporter.is_json() {
-        reporter.json_line(kind, fields);
+fn announce(session: &mut Session, kind: &'static str, fields: serde_json::Value, text: &str) {
+    if session.is_json() {
+        session.json_line(kind, fields);
     } else {
-        reporter.aside(text);
+        session.aside(text);
     }
 }
 
-fn show_lag(revision: i64, current: i64, reporter: &mut dyn Reporter) {
+fn show_lag(revision: i64, current: i64, session: &mut Session) {
     let current = current.max(revision);
     let lag = current - revision;
-    if reporter.is_json() {
-        reporter.json_line(
+    if session.is_json() {
+        session.json_line(
             "lag",
             json!({ "revision": revision, "source_revision": current, "lag": lag }),
         );
     } else {
-        reporter.update(&|| format!("copied revision {revision}, lag {lag} revisions"));
+        session.update(&|| format!("copied revision {revision}, lag {lag} revisions"));
     }
 }

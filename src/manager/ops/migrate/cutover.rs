@@ -13,9 +13,8 @@ use super::{
     workspace::Opening,
 };
 use crate::{
-    environment::Environment,
-    reporter::Reporter,
     restore::staging::{Staged, Staging},
+    session::Session,
 };
 
 /// How often expiring leases may restart the cut-over.
@@ -35,20 +34,20 @@ pub(super) async fn prepare(
     staging: &mut Staging,
     MigrateRequest { settle, v2, .. }: &MigrateRequest,
     survey: &Survey,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Attempt, MigrateError> {
+    let environment = &*session.environment();
     let had_v2_keys = survey.v2_content.is_some();
     for _ in 0..ROUNDS_MAX {
         let before = copier.source.observe().await?;
         let v2_before = v2.read_again(&mut copier.source, had_v2_keys, environment).await?;
         let started = Instant::now();
-        let copy = Box::pin(copier.synchronize(Round::CutOver, reporter)).await?;
-        reporter.step("sending the copy to the new cluster".to_owned());
+        let copy = Box::pin(copier.synchronize(Round::CutOver, session)).await?;
+        session.step("sending the copy to the new cluster".to_owned());
         let keys = v2_before.clone();
         let bytes = copier.workspace.run(move |it| it.set_v2_keys(&keys)).await?;
         let staged = target.send(&copier.workspace.copy(), bytes, staging).await?;
-        reporter.step("checking that the source is unchanged".to_owned());
+        session.step("checking that the source is unchanged".to_owned());
         sleep(settle.saturating_sub(started.elapsed())).await;
         target.check_empty().await?;
         let v2_after = v2.read_again(&mut copier.source, had_v2_keys, environment).await?;
@@ -71,7 +70,7 @@ pub(super) async fn prepare(
                 return Ok(Attempt::Ready(opening, Box::new(staged)));
             }
             Activity::None | Activity::Expiry => {
-                reporter.aside("leases have ended in the source; completing the copy again");
+                session.aside("leases have ended in the source; completing the copy again");
             }
         }
     }

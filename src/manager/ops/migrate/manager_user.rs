@@ -9,7 +9,7 @@ use spec::{ClusterSpec, NodeSpec, accounts::ROOT};
 use super::{error::MigrateError, source::SourceCluster};
 use crate::{
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// For a source with authentication enabled, whose users are `users`.
@@ -17,7 +17,7 @@ pub(super) async fn check(
     spec: &ClusterSpec,
     users: &[String],
     source: &mut SourceCluster,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), MigrateError> {
     let local: Vec<&NodeSpec> = spec.nodes.iter().filter(|it| host::is_local(&it.host)).collect();
     if let Some(auth) = &spec.auth {
@@ -25,7 +25,7 @@ pub(super) async fn check(
         require_root(user, "which `[auth]` in the spec names", users, source).await?;
         let content = (!local.is_empty()).then(|| disk::read_small_text(&auth.password_file));
         let Some(Ok(content)) = content else {
-            reporter.aside(&format!(
+            session.aside(&format!(
                 "note: the manager's password was not checked, because {file} cannot be read from here. On each new host, it must hold the password of user {user:?} in the source"
             ));
             return Ok(());
@@ -51,7 +51,7 @@ pub(super) async fn check(
         None => local.into_iter().filter_map(host::certificate_user).collect(),
     };
     if names.is_empty() {
-        reporter.aside("note: the manager's certificate was not checked, because it cannot be read from here. Its common name must be a user of the source with the role `root`");
+        session.aside("note: the manager's certificate was not checked, because it cannot be read from here. Its common name must be a user of the source with the role `root`");
     }
     for name in &names {
         require_root(name, "the common name of the manager's certificate", users, source).await?;

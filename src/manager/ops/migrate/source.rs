@@ -23,7 +23,7 @@ use crate::{
         Endpoints,
         members::{MemberClient, Members, check_cluster},
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 /// The timeout of a read that only shows whether a member serves.
@@ -61,7 +61,7 @@ impl SourceCluster {
     pub(super) async fn connect(
         endpoints: Endpoints,
         mut expected: Option<ClusterId>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Self, MigrateError> {
         let Endpoints { clients, page_tls, .. } = endpoints;
         let headers = join_all(clients.iter().map(MemberClient::header)).await;
@@ -85,7 +85,7 @@ impl SourceCluster {
             return Err(errors.pop().unwrap_or(MigrateError::Client(ClientError::NoEndpoints)));
         };
         for error in errors {
-            reporter.aside(&format!("warning: {error}"));
+            session.aside(&format!("warning: {error}"));
         }
         members.extend(failed);
         Ok(Self { members: Members::new(cluster, members), page_tls })

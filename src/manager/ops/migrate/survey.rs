@@ -16,8 +16,8 @@ use super::{
 use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
     restore::access::Weakening,
+    session::Session,
 };
 
 /// The `source` line of `--output json`.
@@ -97,14 +97,14 @@ impl Survey {
         })
     }
 
-    pub(super) fn report(&self, spec: &ClusterSpec, reporter: &mut dyn Reporter) {
-        if reporter.is_json() {
-            reporter.json_line("source", self);
+    pub(super) fn report(&self, spec: &ClusterSpec, session: &mut Session) {
+        if session.is_json() {
+            session.json_line("source", self);
         } else {
             let Self { cluster_id, version, revision, members, .. } = self;
             let (size, auth) =
                 (shown_bytes(self.db_bytes), if self.auth_enabled { "on" } else { "off" });
-            reporter.aside(&format!(
+            session.aside(&format!(
                 "source: cluster {cluster_id}, etcd {version}, {members} members, revision {revision}, {size}, authentication {auth}"
             ));
         }
@@ -136,9 +136,9 @@ impl Survey {
                 "note: --from names one URL. With several, the migration continues if that member fails",
             ),
         ];
-        notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| reporter.aside(text));
+        notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| session.aside(text));
         if let Some(content) = self.v2_content {
-            reporter.aside(&format!("the source also has {content}. The new cluster serves them only with `enable-v2`, or as etcd 3.3"));
+            session.aside(&format!("the source also has {content}. The new cluster serves them only with `enable-v2`, or as etcd 3.3"));
         }
     }
 
@@ -151,12 +151,12 @@ impl Survey {
         &self,
         spec: &ClusterSpec,
         arguments: &MigrateRequest,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let access =
             self.weakening(spec).filter(|_| !arguments.allow_weaker_auth).map(Weakening::consent);
         let mut all = self.v2_omission.and_then(Omission::consent).into_iter().chain(access);
-        all.try_for_each(|it| it.require(arguments.dry_run, reporter))
+        all.try_for_each(|it| it.require(arguments.dry_run, session))
     }
 
     /// Refuses a source whose users would lock the manager out of the new cluster.
@@ -164,12 +164,12 @@ impl Survey {
         &self,
         spec: &ClusterSpec,
         source: &mut SourceCluster,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), MigrateError> {
         if !self.auth_enabled {
             return Ok(());
         }
-        manager_user::check(spec, &self.users, source, reporter).await
+        manager_user::check(spec, &self.users, source, session).await
     }
 
     /// Refuses a source whose data would not work in the new cluster.

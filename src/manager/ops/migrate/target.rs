@@ -14,7 +14,6 @@ use super::survey::Survey;
 use crate::{
     connect,
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
     restore::{
         admission::{Earlier, may_begin},
         destination::Destination,
@@ -23,6 +22,7 @@ use crate::{
         staging::{Staged, Staging},
         upload,
     },
+    session::Session,
 };
 
 /// The revision of a key space, and of an auth store, that was never written.
@@ -48,10 +48,10 @@ impl<'a> Target<'a> {
     pub(super) async fn review(
         &mut self,
         survey: &Survey,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         for warning in Box::pin(self.check(survey.data_bytes, survey)).await? {
-            reporter.aside(&warning);
+            session.aside(&warning);
         }
         Ok(())
     }

@@ -20,7 +20,6 @@ use crate::{
     },
     environment::Environment,
     outcome::Failure,
-    reporter::Reporter,
     restore::prefix::{
         self,
         cluster::{Cluster, ClusterError},
@@ -28,6 +27,7 @@ use crate::{
         report::Report,
         write::Writer,
     },
+    session::Session,
 };
 
 /// The keys that one request reads. This bounds the response, whose values may be large.
@@ -41,8 +41,7 @@ pub(super) async fn compare(
     cluster: &mut Cluster,
     pairs: &[Pair],
     policy: Policy,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Vec<Action>, Failure> {
     let mut actions = Vec::with_capacity(pairs.len());
     for chunk in pairs.chunks(cluster.connection.limits.operations.min(READ_KEYS_MAX)) {
@@ -51,11 +50,11 @@ pub(super) async fn compare(
                 "cannot read the v3 keys: {error}. Check `etcd-manager status`, then run the command again"
             ))
         })?;
-        let now_ms = base::unix_ms(environment.clock.wall());
+        let now_ms = base::unix_ms(session.environment.clock.wall());
         let decided = chunk.iter().zip(existing);
         actions
             .extend(decided.map(|(pair, existing)| plan::decide(pair, existing, policy, now_ms)));
-        reporter.update(&|| format!("{} of {} keys", actions.len(), pairs.len()));
+        session.update(&|| format!("{} of {} keys", actions.len(), pairs.len()));
     }
     Ok(actions)
 }
@@ -115,8 +114,7 @@ pub(super) async fn write(
     cluster: &mut Cluster,
     pairs: &[Pair],
     actions: &[Action],
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let guarded = pairs.iter().zip(actions).filter_map(|(pair, action)| match action {
         Action::Create => Some((pair, 0)),
@@ -127,11 +125,11 @@ pub(super) async fn write(
     if guarded.is_empty() {
         return Ok(());
     }
-    reporter.step("Copying".to_owned());
-    let leases = grant(cluster, guarded.iter().map(|(pair, _)| *pair), environment).await;
+    session.step("Copying".to_owned());
+    let leases = grant(cluster, guarded.iter().map(|(pair, _)| *pair), &session.environment).await;
     let leases = leases.map_err(|error| stopped(&format!("cannot grant a lease: {error}")))?;
     let bytes = guarded.iter().map(|(pair, _)| (pair.key.len() + pair.value.len()) as u64).sum();
-    let scratch = read_keys::scratch(Some(&cluster.spec), bytes, environment)?;
+    let scratch = read_keys::scratch(Some(&cluster.spec), bytes, &session.environment)?;
     let failed = |error: std::io::Error| scratch_failed(&scratch, &error);
     let (mut writes, mut planned) =
         (Spool::new(&scratch).map_err(failed)?, prefix::plan::Summary::default());
@@ -146,7 +144,7 @@ pub(super) async fn write(
     let mut writer = Writer::new(cluster.connection.clone(), Report::new(&planned));
     while writer.report().remaining > 0 {
         writer.write_batch(&mut writes).await.map_err(|error| stopped(&error.to_string()))?;
-        reporter.update(&|| format!("{} left", key_count(writer.report().remaining)));
+        session.update(&|| format!("{} left", key_count(writer.report().remaining)));
     }
     let too_large = &writer.report().too_large;
     if too_large.count > 0 {

@@ -12,8 +12,8 @@ use crate::{
     endpoints::members::MemberClient as _,
     environment::Environment,
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
     restore::prefix::cluster::Cluster,
+    session::Session,
 };
 
 const CONNECTIONS: usize = 8;
@@ -54,11 +54,11 @@ impl Deleter {
     pub(super) async fn keys(
         &mut self,
         pairs: &[&Pair],
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let deletions: Vec<Deletion<'_>> = pairs.iter().map(|pair| Deletion::Key(pair)).collect();
         for (number, batch) in deletions.chunks(BATCH).enumerate() {
-            reporter.update(&|| format!("{} of {} keys", number * BATCH, pairs.len()));
+            session.update(&|| format!("{} of {} keys", number * BATCH, pairs.len()));
             self.send(batch).await?;
         }
         Ok(())

@@ -15,7 +15,7 @@ use wire::agentpb::{
 use crate::{
     connect::{self, options::AgentOptions},
     outcome::Failure,
-    reporter::Reporter,
+    session::Session,
 };
 
 pub(super) struct V2Source(AgentClient<Channel>);
@@ -42,10 +42,10 @@ impl V2Source {
         &mut self,
         keys: &V2Keys,
         lineage: &Lineage,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<BackupId, Failure> {
         let lines = self.0.create_backup(CreateBackupRequest { pin: true }).await?;
-        follow(lines.into_inner(), reporter).await?;
+        follow(lines.into_inner(), session).await?;
         let locations = self.0.list_backups(ListBackupsRequest::default()).await?;
         let locations = locations.into_inner().locations.into_iter();
         let inventories =
@@ -67,22 +67,19 @@ impl V2Source {
         };
         if backup.verified.is_none() {
             let request = VerifyBackupRequest { id: backup.id.to_string() };
-            follow(self.0.verify_backup(request).await?.into_inner(), reporter).await?;
+            follow(self.0.verify_backup(request).await?.into_inner(), session).await?;
         }
         Ok(backup.id)
     }
 }
 
-async fn follow(
-    mut lines: Streaming<Progress>,
-    reporter: &mut dyn Reporter,
-) -> Result<(), Failure> {
+async fn follow(mut lines: Streaming<Progress>, session: &mut Session) -> Result<(), Failure> {
     while let Some(line) = lines.message().await? {
         match line.kind() {
             Kind::End if line.outcome() == Outcome::Converged => return Ok(()),
             Kind::End => return Err(not_backed_up(&line.text)),
-            Kind::Note => reporter.aside(&line.text),
-            _ => reporter.update(&|| line.text.clone()),
+            Kind::Note => session.aside(&line.text),
+            _ => session.update(&|| line.text.clone()),
         }
     }
     Err(not_backed_up("the agent closed the connection"))

@@ -23,7 +23,7 @@ use crate::{
     connect,
     host_files::{read_file, write_file},
     outcome::Failure,
-    reporter::Reporter,
+    session::Session,
 };
 
 pub const FILE: &str = "binaries.sum";
@@ -139,15 +139,15 @@ impl Digests {
         &mut self,
         digests: Vec<BinaryDigest>,
         disk: &dyn Disk,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) {
         match self.record(digests, disk) {
             Ok(false) => {}
-            Ok(true) => reporter.error(&format!(
+            Ok(true) => session.error(&format!(
                 "recorded the digest of etcd in {}; commit that file with the spec",
                 shown(&self.file)
             )),
-            Err(failure) => reporter.warning(&format!(
+            Err(failure) => session.warning(&format!(
                 "cannot record the digest of etcd, which a rebuild needs: {}",
                 failure.text
             )),
@@ -165,7 +165,7 @@ pub async fn record_reported(
     agent: &mut AgentClient<Channel>,
     spec: &ClusterSpec,
     disk: &dyn Disk,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) {
     let is_stored = spec.backup.as_ref().is_some_and(|it| it.include_ca);
     if !is_stored || spec.stock_binaries().is_empty() || !spec.source.is_file() {
@@ -174,8 +174,8 @@ pub async fn record_reported(
     let Ok(status) = connect::status(agent).await else { return };
     let found = reported(&status).map_or_default(agreed);
     match Digests::beside(&spec.source, disk) {
-        Ok(mut digests) => digests.record_and_report(found, disk, reporter),
-        Err(failure) => reporter.warning(&failure.text),
+        Ok(mut digests) => digests.record_and_report(found, disk, session),
+        Err(failure) => session.warning(&failure.text),
     }
 }
 

@@ -31,7 +31,7 @@ use self::{
 use crate::{
     environment::{CONFIG_DIR, Environment},
     outcome::{Failure, NO_AGENT, Outcome, REFUSED},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// How long the agent may take to answer after the service has started.
@@ -50,11 +50,8 @@ pub struct JoinRequest {
     pub again: bool,
 }
 
-pub async fn join(
-    join: JoinRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Outcome, Failure> {
+pub async fn join(join: JoinRequest, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let disk = &*environment.disk;
     let token = join.token;
     let Token { host, cluster, .. } = &token;
@@ -82,7 +79,7 @@ pub async fn join(
     let placement = service.map(|it| Placement::plan(it, &environment.manager)).transpose()?;
 
     if is_former {
-        let archived = former::archive(&file, &certificates, environment, reporter).await;
+        let archived = former::archive(&file, &certificates, session).await;
         archived.map_err(|obstacle| refused(&token, &obstacle.to_string()))?;
     }
     let account = token.setup.user.as_deref().map(system::ensure_user).transpose()?;
@@ -105,16 +102,16 @@ pub async fn join(
         system::write(disk, Path::new(sandbox::DROP_IN), &text, 0o644)?;
     }
     if let Some(placement) = &placement {
-        start(placement, is_changed || !is_enrolled, &file, environment, reporter).await?;
+        start(placement, is_changed || !is_enrolled, &file, session).await?;
     }
     if is_enrolled {
-        reporter.line(&format!("{host} is already enrolled in cluster {cluster}; to replace its certificates, pass --again with a new token"));
+        session.line(&format!("{host} is already enrolled in cluster {cluster}; to replace its certificates, pass --again with a new token"));
     } else {
-        reporter.line(&pending.describe(disk, environment.clock.wall()));
+        session.line(&pending.describe(disk, environment.clock.wall()));
     }
     if service.is_none() && !is_enrolled {
         let command = format!("etcd-manager agent --config {}", config.display());
-        reporter.line(&format!("The agent was not started. Start its service, or run `{command}`"));
+        session.line(&format!("The agent was not started. Start its service, or run `{command}`"));
     }
     Ok(Outcome::Done)
 }
@@ -124,13 +121,13 @@ async fn start(
     placement: &Placement,
     restart: bool,
     file: &AgentFile,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
+    let environment = &*session.environment();
     let (service, program, disk) = (placement.service, &placement.program, &*environment.disk);
     let has_moved = placement.apply(disk)?;
     if has_moved {
-        reporter.line(&format!("the service now runs {program}; install upgrades there"));
+        session.line(&format!("the service now runs {program}; install upgrades there"));
     }
     let in_log = |failure: Failure| {
         Failure::new(failure.code, format!("{}; see {}", failure.text, service.log()))
@@ -138,7 +135,7 @@ async fn start(
     service.start(restart || has_moved, program, disk).map_err(in_log)?;
     await_agent(file).await.map_err(in_log)?;
     for warning in service.warnings() {
-        reporter.line(&format!("warning: {warning}"));
+        session.line(&format!("warning: {warning}"));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ mod compare;
 pub mod on_host;
 mod rebuild;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use agent::AddressChange;
 use pki::store::{AUTHORITY, GET_CA, Store, leaf};
@@ -23,7 +23,7 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// A change of addresses that has passed all checks.
@@ -31,7 +31,7 @@ use crate::{
 pub struct Readdress<'a> {
     spec: &'a ClusterSpec,
     options: &'a AgentOptions,
-    environment: &'a Environment,
+    environment: Arc<Environment>,
     login: Login,
     /// The hosts by their new names.
     hosts: Vec<(String, Survey)>,
@@ -59,12 +59,12 @@ impl<'a> Readdress<'a> {
         new: &'a Loaded,
         user: &str,
         options: &'a AgentOptions,
-        environment: &'a Environment,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Self, Failure> {
+        let environment = session.environment();
         let (spec, login) =
-            (&new.spec, Login { user: user.to_owned(), may_prompt: reporter.can_ask() });
-        reporter.line("checking the hosts over SSH ...");
+            (&new.spec, Login { user: user.to_owned(), may_prompt: session.can_ask() });
+        session.line("checking the hosts over SSH ...");
         let mut hosts = Vec::new();
         for host in HeldSpec::of(spec, 0).hosts {
             let survey: Survey = call(&login, &host, &Step::Survey).await?;
@@ -167,11 +167,7 @@ impl<'a> Readdress<'a> {
         Ok((issuer, store.trusted()?))
     }
 
-    async fn switch_hosts(
-        &self,
-        old: &ClusterSpec,
-        reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
+    async fn switch_hosts(&self, old: &ClusterSpec, session: &mut Session) -> Result<(), Failure> {
         if let Some(context) = self.context() {
             context::set_agents(&context, &HeldSpec::of(self.spec, 0).addresses());
         }
@@ -180,19 +176,15 @@ impl<'a> Readdress<'a> {
             let issued = if signed.is_some() { "issued certificates and " } else { "" };
             let step = Step::Switch { host: host.clone(), change: self.change.clone(), signed };
             call::<()>(&self.login, host, &step).await?;
-            reporter.line(&format!("{host}: {issued}updated agent.toml"));
+            session.line(&format!("{host}: {issued}updated agent.toml"));
         }
         Ok(())
     }
 
     /// Moves the agents, and then the members. `timeout` limits the wait for the recovery.
-    pub async fn run(
-        &self,
-        timeout: Duration,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Outcome, Failure> {
+    pub async fn run(&self, timeout: Duration, session: &mut Session) -> Result<Outcome, Failure> {
         if let Some(old) = &self.old {
-            self.switch_hosts(&old.spec, reporter).await.map_err(
+            self.switch_hosts(&old.spec, session).await.map_err(
                 |Failure { code, text, .. }| {
                     Failure::new(
                         code,
@@ -204,15 +196,15 @@ impl<'a> Readdress<'a> {
         if self.context().is_some_and(|it| it.ssh.is_none())
             && let Some(change) = self.login.choose_routes(self.spec, &self.options.tls).await?
         {
-            reporter.line(&change);
+            session.line(&change);
         }
-        reporter.line("waiting for the agents at their new addresses ...");
+        session.line("waiting for the agents at their new addresses ...");
         let mut agent = rebuild::await_agents(self.spec, &self.change, self.options).await?;
-        let outcome = rebuild::recover(&mut agent, &self.change, timeout, reporter).await?;
+        let outcome = rebuild::recover(&mut agent, &self.change, timeout, session).await?;
         for (old, host) in self.change.hosts.iter().filter(|_| outcome.code() == OK) {
             let step = Step::DeleteKeys { old: old.clone() };
             if let Err(Failure { text, .. }) = call::<()>(&self.login, host, &step).await {
-                reporter.warning(&format!(
+                session.warning(&format!(
                     "{text}. To delete its old keys, run the same command again"
                 ));
             }

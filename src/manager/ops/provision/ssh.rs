@@ -46,7 +46,8 @@ use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED},
     provision::{digests::Digests, enrol, lost_cluster, pending_rebuild, workstation},
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 /// The options for setting hosts up over SSH.
@@ -147,38 +148,35 @@ impl Prepared {
         spec: &ClusterSpec,
         is_done: bool,
         output: Output,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) {
         if !is_done && !self.rollbacks.is_empty() {
-            reporter.error(&format!(
+            session.error(&format!(
                 "To go back to the previous programs, run this as root on one host at a time, then run `etcd-manager apply`:\n  {}",
                 self.rollbacks.join("\n  ")
             ));
         }
         if is_done && !self.hosts.is_empty() && output == Output::Text {
-            reporter.line(&report::how_to_connect(spec));
+            session.line(&report::how_to_connect(spec));
         }
     }
 }
 
 /// Does nothing without `--ssh`.
-pub async fn prepare(
-    setup: Setup<'_>,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Prepared, Failure> {
+pub async fn prepare(setup: Setup<'_>, session: &mut Session) -> Result<Prepared, Failure> {
+    let environment = &*session.environment();
     let Setup { spec, is_outside, files, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
-    let shells = Box::pin(sessions_for(setup, user, reporter.can_ask())).await?;
-    let mut uploads = transfer::read(spec, &options.copy, &*environment.disk, reporter)?;
+    let shells = Box::pin(sessions_for(setup, user, session.can_ask())).await?;
+    let mut uploads = transfer::read(spec, &options.copy, &*environment.disk, session)?;
     let mut digests = Digests::beside(&spec.source, &*environment.disk)?;
     let (programs, agents) =
         (read_programs(options, environment)?, Agents::new(spec, agent_options)?);
     if output == Output::Text {
-        reporter.line("checking the hosts over SSH ...");
+        session.line("checking the hosts over SSH ...");
     }
     let inspection = Inspection { setup, programs: &programs, agents: &agents, environment };
-    supply::warnings(&uploads, &digests).for_each(|it| reporter.warning(&it));
+    supply::warnings(&uploads, &digests).for_each(|it| session.warning(&it));
     let mut hosts = Box::pin(inspection.survey_all(shells)).await;
     let supply = Supply::new(setup, &digests, &hosts);
     let found = Box::pin(supply.complete(&mut hosts, &mut uploads)).await;
@@ -188,7 +186,7 @@ pub async fn prepare(
     prepared.hosts.extend(hosts.iter().map(HostPlan::of));
     let enrolled = hosts.iter().filter(|host| host.survey.is_enrolled).map(Host::name);
     pending_rebuild::check_hosts(spec, enrolled, &*environment.disk)?;
-    show(&prepared.hosts, setup, reporter)?;
+    show(&prepared.hosts, setup, session)?;
     if setup.is_dry_run {
         return Ok(prepared);
     }
@@ -196,7 +194,7 @@ pub async fn prepare(
         workstation::set_up_workstation(spec, environment)?;
         let pki = spec.source.with_file_name("pki");
         note(
-            reporter,
+            session,
             output,
             &format!(
                 "{} holds the agents' CA; keep a safe copy. Your context uses the certificate of {}",
@@ -206,20 +204,20 @@ pub async fn prepare(
         );
     }
     ssh_user::remember(&spec.name, user);
-    transfer::keep(spec, &uploads, &*environment.disk, reporter)?;
+    transfer::keep(spec, &uploads, &*environment.disk, session)?;
     // A spec from the agents has the path of another machine.
     if setup.is_adoption || spec.source.is_file() {
-        digests.record_and_report(found, &*environment.disk, reporter);
+        digests.record_and_report(found, &*environment.disk, session);
     }
     match route::save(spec, &agent_options.tls) {
-        Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),
-        Err(failure) => reporter.warning(&failure.text),
+        Ok(change) => change.iter().for_each(|text| note(session, output, text)),
+        Err(failure) => session.warning(&failure.text),
     }
     let agents = &Agents::new(spec, agent_options)?;
     let is_adoption = setup.is_adoption;
     let execution = Execution { spec, is_outside, is_adoption, files, agents, environment, output };
-    Box::pin(execution.run(&hosts, reporter)).await?;
-    Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await?;
+    Box::pin(execution.run(&hosts, session)).await?;
+    Box::pin(enrol::complete(spec, agent_options, session)).await?;
     for host in hosts.iter().filter(|host| host.is_new()) {
         agents.wait(host.name(), false, AFTER_MAX).await.map_err(|cause| {
             Failure::failed(format!(
@@ -293,21 +291,21 @@ fn read_programs(
 }
 
 /// Prints the plan, or fails with the problems of all hosts.
-fn show(hosts: &[HostPlan], setup: Setup<'_>, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+fn show(hosts: &[HostPlan], setup: Setup<'_>, session: &mut Session) -> Result<(), Failure> {
     let mut problems = String::new();
     for HostPlan { host, warnings, problems: own, .. } in hosts {
-        warnings.iter().for_each(|text| reporter.warning(&format!("{host}: {text}")));
+        warnings.iter().for_each(|text| session.warning(&format!("{host}: {text}")));
         problems.extend(own.iter().map(|text| format!("{host}: {text}\n")));
     }
     let is_document = setup.is_dry_run && setup.output == Output::Json;
     if !problems.is_empty() {
         if is_document {
-            reporter.line(&serde_json::json!({ "hosts": hosts, "plan": null }).to_string());
+            session.line(&serde_json::json!({ "hosts": hosts, "plan": null }).to_string());
         }
         return Err(Failure::new(REFUSED, format!("{problems}no host was changed")));
     }
     for HostPlan { host, summary, .. } in hosts.iter().filter(|_| !is_document) {
-        note(reporter, setup.output, &format!("  {host}: {summary}"));
+        note(session, setup.output, &format!("  {host}: {summary}"));
     }
     Ok(())
 }

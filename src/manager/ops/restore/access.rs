@@ -9,7 +9,7 @@ use super::{RestoreRequest, source::RestoreSource};
 use crate::{
     consent::Consent,
     outcome::{Failure, REFUSED},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// How the restored state may grant more access.
@@ -63,12 +63,12 @@ impl Weakening {
     pub(super) fn confirm(
         self,
         arguments: &RestoreRequest,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         if !arguments.allow_weaker_auth {
-            return self.consent().require(arguments.dry_run, reporter);
+            return self.consent().require(arguments.dry_run, session);
         }
-        reporter.warning(self.consent().danger);
+        session.warning(self.consent().danger);
         Ok(())
     }
 }

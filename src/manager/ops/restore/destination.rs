@@ -28,7 +28,8 @@ use crate::{
     outcome::{Failure, HELD, Outcome, REFUSED},
     planning::{self, view::NoteKind},
     provision::enrol,
-    reporter::{Interrupt, Output, Reporter},
+    reporter::{Interrupt, Output},
+    session::Session,
 };
 
 const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
@@ -53,20 +54,20 @@ enum Followed {
 impl Destination<'_> {
     /// Enrols the hosts that have joined, as the first `apply` would. A dry run only names them, and
     /// returns false if it therefore has no agent to ask.
-    pub(crate) async fn enrol(&self, reporter: &mut dyn Reporter) -> Result<bool, Failure> {
+    pub(crate) async fn enrol(&self, session: &mut Session) -> Result<bool, Failure> {
         let Self { loaded: Loaded { spec, .. }, agent_options, environment, .. } = *self;
         if self.is_dry_run {
             let waiting = Box::pin(enrol::waiting(spec, agent_options, environment)).await?;
             if waiting.is_empty() {
                 return Ok(true);
             }
-            reporter.error(&format!(
+            session.error(&format!(
                 "dry run: cannot check hosts that wait for enrolment ({}). The command enrols them when it runs without --dry-run",
                 waiting.join(", ")
             ));
             return Ok(self.running_agent().await.is_ok());
         }
-        match Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await {
+        match Box::pin(enrol::complete(spec, agent_options, session)).await {
             // An existing cluster may not need that host. Its agents decide whether it can be restored.
             Err(failure) if self.is_new().await.unwrap_or(true) => Err(failure),
             _ => Ok(true),
@@ -150,17 +151,20 @@ impl Destination<'_> {
 
     /// Connects to the agent that will restore. A dry run starts none, and returns `None` if there is
     /// no agent and no cluster yet.
-    pub(crate) async fn agent(&self) -> Result<Option<AgentClient<Channel>>, Failure> {
-        let Self { loaded: Loaded { spec, .. }, agent_options, environment, .. } = *self;
+    pub(crate) async fn agent(
+        &self,
+        session: &Session,
+    ) -> Result<Option<AgentClient<Channel>>, Failure> {
+        let Self { loaded: Loaded { spec, .. }, agent_options, .. } = *self;
         let is_alone = remote_hosts(spec).is_empty();
         if !self.is_dry_run && !self.is_remote() && is_alone {
-            return Box::pin(connect::agent_here(spec, agent_options, environment)).await.map(Some);
+            return Box::pin(session.agent_here(spec, agent_options)).await.map(Some);
         }
         let none = match self.running_agent().await {
             Err(none) if is_alone && agent_options.agent.is_none() => none,
             agent => return agent.map(Some),
         };
-        let lineage = connect::lineage_on_record(spec, agent_options.tls.clone(), environment);
+        let lineage = session.lineage_on_record(spec, agent_options.tls.clone());
         Box::pin(lineage).await?.map_or(Ok(None), |_| Err(none))
     }
 
@@ -168,15 +172,15 @@ impl Destination<'_> {
     pub(super) async fn form(
         &self,
         agent: &mut AgentClient<Channel>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Outcome, Failure> {
         let lines = agent.prepare_restore(self.apply_request()).await?.into_inner();
-        let formed = reporter.follow_with_message("interrupted", lines, self.output).await;
+        let formed = session.follow_with_message("interrupted", lines, self.output).await;
         // This also fails if the agents have finished an earlier restore in the meantime.
         if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
             && self.is_new().await.unwrap_or(false)
         {
-            reporter
+            session
                 .error("the cluster has not received its data yet; run the same command to resume");
         }
         formed
@@ -186,7 +190,7 @@ impl Destination<'_> {
     pub(super) async fn enforce_users(
         &self,
         agent: &mut AgentClient<Channel>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let Some(spec) = access::spec_with_accounts(agent).await else { return Ok(()) };
         let unenforced = || {
@@ -216,14 +220,14 @@ impl Destination<'_> {
             ApplyRequest { source, text, expect: Some(spec.revision), ..self.apply_request() };
         let applied = match agent.apply(request).await {
             Ok(lines) => {
-                reporter.follow_with_message("interrupted", lines.into_inner(), self.output).await
+                session.follow_with_message("interrupted", lines.into_inner(), self.output).await
             }
             Err(status) => Err(status.into()),
         };
         match applied {
             Ok(Outcome::Verdict(Verdict::Converged)) => return Ok(()),
             Ok(_) => {}
-            Err(failure) => reporter.error(&failure.text),
+            Err(failure) => session.error(&failure.text),
         }
         Err(unenforced())
     }
@@ -243,12 +247,12 @@ impl Destination<'_> {
         &self,
         agent: &mut AgentClient<Channel>,
         restore: &Recovery,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Outcome, Failure> {
         if restore.ended_ms.is_some() {
             return Ok(Outcome::Done);
         }
-        self.replay(agent, restore.id, reporter).await
+        self.replay(agent, restore.id, session).await
     }
 
     /// Prints a restore's progress from its start, and its result.
@@ -256,13 +260,13 @@ impl Destination<'_> {
         &self,
         agent: &mut AgentClient<Channel>,
         id: u64,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Outcome, Failure> {
         let interrupted = "interrupted; the restore continues. Run the same command to follow it";
         let timeout_ms = base::millis(self.timeout);
         let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
         let lines = agent.recover(request).await?.into_inner();
-        reporter.follow_with_message(interrupted, lines, self.output).await
+        session.follow_with_message(interrupted, lines, self.output).await
     }
 
     /// Asks the agents to restore the snapshot that `request` names, and follows their progress.
@@ -273,7 +277,7 @@ impl Destination<'_> {
         agent: &mut AgentClient<Channel>,
         request: RecoverRequest,
         mut interrupt: Interrupt,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Outcome, Failure> {
         let (id, timeout_ms) = (request.restore_id, base::millis(self.timeout));
         let request = RecoverRequest { restores: true, timeout_ms, ..request };
@@ -286,7 +290,7 @@ impl Destination<'_> {
             let silence = Box::pin(handover.after_silence(agent.clone()));
             let done = tokio::select! {
                 biased;
-                done = reporter.follow_with_message(interrupted, lines, self.output) => done,
+                done = session.follow_with_message(interrupted, lines, self.output) => done,
                 found = silence => return Ok(Followed::Elsewhere(Box::new(found))),
                 never = Box::pin(presence::report(agent, id)) => match never {},
             };
@@ -307,10 +311,10 @@ impl Destination<'_> {
             Followed::Elsewhere(found) => {
                 let Earlier { agent: other, restore: Recovery { id, .. } } = *found;
                 *agent = other;
-                reporter.error(&format!(
+                session.error(&format!(
                     "lost contact with the agent; following restore {id} from its start on a new connection"
                 ));
-                Box::pin(self.replay(agent, id, reporter)).await
+                Box::pin(self.replay(agent, id, session)).await
             }
         };
         // The restore clears the alarms, but a client's write may have raised one again.
@@ -318,7 +322,7 @@ impl Destination<'_> {
             && let Ok(status) = connect::status(agent).await
             && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
         {
-            reporter.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
+            session.warning("the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/handbook/full-database.md)");
         }
         done
     }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     outcome::{Failure, HELD, OK, Outcome},
-    reporter::Reporter,
+    session::Session,
 };
 
 const INTERRUPTED: &str =
@@ -24,16 +24,13 @@ pub(crate) trait Source {
     type Reviewed;
 
     /// Looks for an earlier restore, selects and reads the data, and checks the target.
-    async fn review(
-        &mut self,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Review<Self::Reviewed>, Failure>;
+    async fn review(&mut self, session: &mut Session) -> Result<Review<Self::Reviewed>, Failure>;
 
     /// Asks the operator, and sets up the hosts that have no agent yet.
     async fn begin(
         &mut self,
         reviewed: &mut Self::Reviewed,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Link, Failure>;
 
     /// Gives the snapshot to the agent. The cluster exists, and a new one is still closed to clients.
@@ -41,14 +38,14 @@ pub(crate) trait Source {
         &mut self,
         reviewed: Self::Reviewed,
         staging: &mut Staging,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Staged, Failure>;
 
     /// Runs once the cluster serves the restored data.
     async fn finish(
         &mut self,
         agent: &mut AgentClient<Channel>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure>;
 }
 
@@ -74,22 +71,22 @@ pub(crate) enum Ending {
 pub(crate) async fn drive(
     source: &mut impl Source,
     destination: Destination<'_>,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Ending, Failure> {
     let is_dry_run = destination.is_dry_run;
-    let (mut reviewed, is_new) = match Box::pin(source.review(reporter)).await? {
+    let (mut reviewed, is_new) = match Box::pin(source.review(session)).await? {
         Review::Earlier(_) if is_dry_run => return Ok(Ending::DryRun(None)),
-        Review::Earlier(earlier) => return resume(source, earlier, destination, reporter).await,
+        Review::Earlier(earlier) => return resume(source, earlier, destination, session).await,
         Review::Passed { verdict, .. } if is_dry_run => return Ok(Ending::DryRun(Some(verdict))),
         Review::Passed { reviewed, is_new, .. } => (reviewed, is_new),
     };
-    let mut staging = Staging::new(Box::pin(source.begin(&mut reviewed, reporter)).await?);
+    let mut staging = Staging::new(Box::pin(source.begin(&mut reviewed, session)).await?);
 
     // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
     // steps too.
-    let mut interrupt = reporter.interrupt()?;
+    let mut interrupt = session.interrupt()?;
     if is_new {
-        let formed = Box::pin(destination.form(&mut staging.link.agent, reporter)).await?;
+        let formed = Box::pin(destination.form(&mut staging.link.agent, session)).await?;
         if formed != Outcome::Verdict(Verdict::Converged) {
             return Ok(Ending::Performed(formed));
         }
@@ -97,25 +94,25 @@ pub(crate) async fn drive(
     let staged = tokio::select! {
         biased;
         () = &mut interrupt => Err(Failure::new(HELD, INTERRUPTED)),
-        staged = Box::pin(source.stage(reviewed, &mut staging, reporter)) => staged,
+        staged = Box::pin(source.stage(reviewed, &mut staging, session)) => staged,
     };
-    reporter.clear();
+    session.clear();
     if staged.is_err() {
         staging.discard().await;
     }
     let staged = staged?;
 
     let (agent, request) = (&mut staging.link.agent, staged.request.clone());
-    let done = Box::pin(destination.restore(agent, request, interrupt, reporter)).await;
-    Box::pin(staging.clean_up(staged, &done, reporter)).await;
+    let done = Box::pin(destination.restore(agent, request, interrupt, session)).await;
+    Box::pin(staging.clean_up(staged, &done, session)).await;
     let outcome = done?;
     let agent = &mut staging.link.agent;
     if outcome.code() == OK {
-        let secured = Box::pin(destination.enforce_users(agent, reporter)).await;
-        Box::pin(source.finish(agent, reporter)).await?;
+        let secured = Box::pin(destination.enforce_users(agent, session)).await;
+        Box::pin(source.finish(agent, session)).await?;
         secured?;
     } else if outcome.code() == HELD && access::spec_with_accounts(agent).await.is_some() {
-        reporter.error("Once the restore has finished, run `etcd-manager plan` to check that the cluster has the spec's users.");
+        session.error("Once the restore has finished, run `etcd-manager plan` to check that the cluster has the spec's users.");
     }
     Ok(Ending::Performed(outcome))
 }
@@ -125,15 +122,15 @@ async fn resume(
     source: &mut impl Source,
     mut earlier: Box<Earlier>,
     destination: Destination<'_>,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Ending, Failure> {
     let Earlier { agent, restore } = &mut *earlier;
-    let outcome = Box::pin(destination.follow(agent, restore, reporter)).await?;
+    let outcome = Box::pin(destination.follow(agent, restore, session)).await?;
     if outcome.code() == OK {
         // If this fails, the next restore removes the file.
         drop(upload::clear(agent, None).await);
-        let secured = Box::pin(destination.enforce_users(agent, reporter)).await;
-        Box::pin(source.finish(agent, reporter)).await?;
+        let secured = Box::pin(destination.enforce_users(agent, session)).await;
+        Box::pin(source.finish(agent, session)).await?;
         secured?;
     }
     Ok(Ending::Resumed(earlier, outcome))

@@ -11,7 +11,7 @@ use super::{Job, source::RestoreSource};
 use crate::{
     outcome::{Failure, REFUSED},
     provision::workstation::copies_of,
-    reporter::Reporter,
+    session::Session,
 };
 
 impl Job<'_> {
@@ -20,7 +20,7 @@ impl Job<'_> {
     pub(super) fn check_isolation(
         self,
         source: &RestoreSource<'_>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let Some(original) = source.original(self.spec) else { return Ok(()) };
         let Some(shared) = self.shared_with(original) else { return Ok(()) };
@@ -31,7 +31,7 @@ impl Job<'_> {
         if self.arguments.ssh.ssh.is_some() {
             return Err(Failure::new(REFUSED, format!("no host was changed: {text}")));
         }
-        reporter.warning(&text);
+        session.warning(&text);
         Ok(())
     }
 

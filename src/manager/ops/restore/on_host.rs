@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{
     outcome::{Failure, REFUSED},
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 impl<'a> Job<'a> {
@@ -34,7 +35,7 @@ impl<'a> Job<'a> {
         self,
         source: &mut RestoreSource<'a>,
         link: Option<&mut Link>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Snapshot, Failure> {
         let named = self.backups.catalog.sources().iter().map(|it| &it.store);
         let named = named.filter(|_| self.arguments.source.from.is_some());
@@ -47,23 +48,23 @@ impl<'a> Job<'a> {
         {
             let locations = named.map(|it| it.dir().display().to_string()).collect();
             // Like the announcement, this goes to standard error even with `--output json`.
-            reporter.start_progress(Output::Text);
+            session.start_progress(Output::Text);
             let revision = point.state.revision;
-            reporter.step(format!("Reading the backed-up state at revision {revision} on a host"));
-            let built = build(agent, BuildSnapshotRequest { recipe, locations }, reporter).await;
-            reporter.clear();
+            session.step(format!("Reading the backed-up state at revision {revision} on a host"));
+            let built = build(agent, BuildSnapshotRequest { recipe, locations }, session).await;
+            session.clear();
             match built {
                 Ok((snapshot, faults)) => {
                     for fault in faults {
-                        reporter.warning(&format!("used other files because of {fault}"));
+                        session.warning(&format!("used other files because of {fault}"));
                     }
                     point.bytes = snapshot.bytes;
                     return Ok(snapshot);
                 }
-                Err(status) => reporter.error(&fallback_note(status)?),
+                Err(status) => session.error(&fallback_note(status)?),
             }
         }
-        self.read_here(source, reporter)
+        self.read_here(source, session)
     }
 
     /// Has the host of a new cluster build the same snapshot from the object store, which saves the
@@ -73,7 +74,7 @@ impl<'a> Job<'a> {
         source: &RestoreSource<'_>,
         here: &Snapshot,
         agent: &mut AgentClient<Channel>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Option<Snapshot>, Failure> {
         let stores = self.backups.catalog.sources().iter().map(|it| &it.store);
         let stores = stores.filter(|it| !it.is_local() && it.is_named(&self.spec.name));
@@ -82,10 +83,10 @@ impl<'a> Job<'a> {
         if recipe.is_empty() || locations.is_empty() {
             return Ok(None);
         }
-        reporter.start_progress(Output::Text);
-        reporter.step("Reading the backed-up state from the object store on a host".to_owned());
-        let built = build(agent, BuildSnapshotRequest { recipe, locations }, reporter).await;
-        reporter.clear();
+        session.start_progress(Output::Text);
+        session.step("Reading the backed-up state from the object store on a host".to_owned());
+        let built = build(agent, BuildSnapshotRequest { recipe, locations }, session).await;
+        session.clear();
         let reviewed = backup::read_snapshot(&*self.environment.disk, &here.path)?.1.sha256;
         let is_same =
             |it: &Snapshot| matches!(&it.owner, Owner::Agent { sha256, .. } if *sha256 == reviewed);
@@ -93,7 +94,7 @@ impl<'a> Job<'a> {
             Ok((snapshot, _)) => Ok(Some(snapshot).filter(is_same)),
             Err(status) => {
                 let cause = status.message();
-                reporter.error(&format!(
+                session.error(&format!(
                     "note: uploading the state, because the host cannot read it: {cause}"
                 ));
                 Ok(None)
@@ -122,7 +123,7 @@ fn fallback_note(status: Status) -> Result<String, Failure> {
 async fn build(
     agent: &mut AgentClient<Channel>,
     request: BuildSnapshotRequest,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(Snapshot, Vec<String>), Status> {
     let mut call = agent.build_snapshot(request).await?.into_inner();
     while let Some(response) = call.message().await? {
@@ -131,7 +132,7 @@ async fn build(
             let owner = Owner::Agent { sha256, _call: Box::new(call) };
             return Ok((Snapshot { path: path.into(), bytes, owner }, faults));
         }
-        reporter.update(&|| response.progress.clone());
+        session.update(&|| response.progress.clone());
     }
     Err(Status::unavailable("the agent stopped before it had built the snapshot; try again"))
 }

@@ -30,9 +30,8 @@ use crate::{
     audit::{Audited, exit_status},
     catalog::read_keys,
     endpoints::EndpointOptions,
-    environment::Environment,
     outcome::{Failure, Outcome, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// How long an interrupted command waits for the result of the batch in flight.
@@ -41,8 +40,7 @@ const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
 pub(super) async fn restore(
     selection: &KeySelection,
     arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     if arguments.selector.is_latest() && arguments.from_snapshot.is_none() {
         return Err(Failure::new(
@@ -51,18 +49,18 @@ pub(super) async fn restore(
         ));
     }
     let source = &arguments.source;
-    let cluster = Cluster::connect(&source.spec_file, &source.agent_options, environment).await?;
+    let cluster =
+        Cluster::connect(&source.spec_file, &source.agent_options, &session.environment).await?;
     let (name, connection) = (cluster.spec.name.clone(), cluster.connection.clone());
     let target = Target { name, connection, managed: Some(cluster) };
-    Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
+    Box::pin(restore_into(target, selection, arguments, session)).await
 }
 
 /// Restores a prefix of a cluster that has no agents. With `--from`, the default state is the latest backup.
 pub async fn restore_by_endpoints(
     options: &EndpointOptions,
     arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let has_source = arguments.source.from.is_some()
         || arguments.from_snapshot.is_some()
@@ -78,7 +76,7 @@ pub async fn restore_by_endpoints(
         connection,
         managed: None,
     };
-    Box::pin(restore_into(target, selection, arguments, environment, reporter)).await
+    Box::pin(restore_into(target, selection, arguments, session)).await
 }
 
 /// The cluster that is written to.
@@ -90,8 +88,8 @@ struct Target {
 }
 
 impl Target {
-    fn confirm(&self, given: Option<&String>, reporter: &mut dyn Reporter) -> Result<(), Failure> {
-        reporter.confirm_name(&self.name, given, "restore these keys")
+    fn confirm(&self, given: Option<&String>, session: &mut Session) -> Result<(), Failure> {
+        session.confirm_name(&self.name, given, "restore these keys")
     }
 }
 
@@ -99,18 +97,18 @@ async fn restore_into(
     mut target: Target,
     selection: &KeySelection,
     arguments: &RestoreRequest,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let mut reader = StateReader { target: &mut target, selection, arguments, environment };
-    let EarlierState { mut keys, scratch, mut origin } = Box::pin(reader.read(reporter)).await?;
+    let EarlierState { mut keys, scratch, mut origin } = Box::pin(reader.read(session)).await?;
     let (summary, writes, notes) = preview::preview(
         &mut *keys,
         selection,
         arguments.overwrite,
         &mut target.connection,
         &scratch,
-        reporter,
+        session,
     )
     .await?;
     if summary.keys() == 0 {
@@ -134,12 +132,12 @@ async fn restore_into(
     if target.managed.is_none() {
         origin.notes.push(format!("The cluster's ID, {}, serves as its name.", target.name));
     }
-    report::print_plan(&origin, selection, &summary, reporter);
+    report::print_plan(&origin, selection, &summary, session);
     if arguments.dry_run || summary.writes() == 0 {
         let ending = if summary.writes() == 0 { Ending::NothingToWrite } else { Ending::DryRun };
-        return Ok(report::print_end(&Report::new(&summary), &ending, reporter));
+        return Ok(report::print_end(&Report::new(&summary), &ending, session));
     }
-    target.confirm(arguments.confirm.as_ref(), reporter)?;
+    target.confirm(arguments.confirm.as_ref(), session)?;
     if let Some(cluster) = &mut target.managed {
         // Readers can see events, but not the names of keys.
         cluster.admit(format!("restore a prefix from revision {}", origin.revision)).await?;
@@ -147,16 +145,16 @@ async fn restore_into(
     let overwrite = if arguments.overwrite { ", --overwrite" } else { "" };
     let details = format!("revision {}{overwrite}, {selection}", origin.revision);
     let agent = target.managed.map(|it| it.agent);
-    let audited = Audited::start(agent, "restore-prefix", details, environment, reporter).await;
+    let audited = Audited::start(agent, "restore-prefix", details, session).await;
     let mut writer = Writer::new(target.connection, Report::new(&summary));
-    let ending = write(&mut writer, writes, arguments.timeout, reporter).await;
+    let ending = write(&mut writer, writes, arguments.timeout, session).await;
     let report = writer.into_report();
-    let result = ending.map(|ending| report::print_end(&report, &ending, reporter));
+    let result = ending.map(|ending| report::print_end(&report, &ending, session));
     let counts = format!(
         "{} created, {} overwritten, {} unconfirmed",
         report.created.count, report.overwritten.count, report.unknown.count
     );
-    audited.end(exit_status(&result), &counts, reporter).await;
+    audited.end(exit_status(&result), &counts, session).await;
     result
 }
 
@@ -165,12 +163,12 @@ async fn write(
     writer: &mut Writer,
     mut writes: SpoolReader,
     timeout: Duration,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Ending, Failure> {
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut terminations = signal(SignalKind::terminate())?;
     let started = tokio::time::Instant::now();
-    reporter.step("Writing".to_owned());
+    session.step("Writing".to_owned());
     loop {
         let (result, was_interrupted) = {
             let mut batch = std::pin::pin!(writer.write_batch(&mut writes));
@@ -187,7 +185,7 @@ async fn write(
             Ok(()) if report.remaining == 0 => return Ok(Ending::Finished),
             Ok(()) if was_interrupted => return Ok(Ending::Interrupted),
             Ok(()) if started.elapsed() >= timeout => return Ok(Ending::TimedOut),
-            Ok(()) => reporter.update(&|| {
+            Ok(()) => session.update(&|| {
                 format!("{} of {} keys", report.planned - report.remaining, report.planned)
             }),
         }

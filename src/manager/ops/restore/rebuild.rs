@@ -23,7 +23,7 @@ use crate::{
         source::{RebuildSource, SourceRequest},
         survivors,
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -100,10 +100,10 @@ impl Rebuild<'_> {
     /// Also checks that the lost cluster does not answer.
     pub(super) async fn list_backups(
         &mut self,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<ClusterBackups, Failure> {
         let (stored, unreadable) = self.open()?;
-        unreadable.inspect(|it| reporter.warning(it));
+        unreadable.inspect(|it| session.warning(it));
         self.check_lost().await.map(|()| stored.backups)
     }
 
@@ -173,38 +173,38 @@ impl Rebuild<'_> {
     pub(super) fn confirm(
         &self,
         backups: &ClusterBackups,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         if let Some(last) = backups.catalog.last_recorded() {
             let time = humantime::format_rfc3339_seconds(last.taken());
-            reporter.error(&format!(
+            session.error(&format!(
                 "The backups have no change after {time}. Any changes after the selected state will be missing, including an unknown number that were never uploaded."
             ));
         }
-        reporter.error("The old cluster does not answer this machine, which does not prove that it has stopped. If it runs again, two clusters accept writes.");
+        session.error("The old cluster does not answer this machine, which does not prove that it has stopped. If it runs again, two clusters accept writes.");
         if let Some(name) = &self.arguments.confirm {
-            reporter.confirm_name(&self.spec.name, Some(name), "rebuild it")?;
+            session.confirm_name(&self.spec.name, Some(name), "rebuild it")?;
         }
         if self.arguments.confirm_lost
-            || reporter.confirm("Are all old hosts wiped or permanently off?")?
+            || session.confirm("Are all old hosts wiped or permanently off?")?
         {
             return Ok(());
         }
         Err(Refusal::Unconfirmed.into())
     }
 
-    pub(super) fn finish(&self, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+    pub(super) fn finish(&self, session: &mut Session) -> Result<(), Failure> {
         let file = self.pending.file();
         self.environment.disk.remove_file(&file).map_err(|error| {
             Failure::failed(format!("the cluster is rebuilt, but cannot remove {}: {error}. Delete it before the next `apply`", shown(&file)))
         })?;
-        reporter.error(&format!(
+        session.error(&format!(
             "cluster {} is rebuilt. `etcd-manager status` shows when its first backup is stored",
             self.spec.name
         ));
-        reporter.error("Any archive named above belongs to the temporary cluster that the rebuild formed, not to the lost one.");
+        session.error("Any archive named above belongs to the temporary cluster that the rebuild formed, not to the lost one.");
         if !survivors::addresses(self.spec).is_subset(&self.pending.addresses) {
-            reporter.error(
+            session.error(
                 "The cluster has new addresses. Give them to the applications and to Prometheus.",
             );
         }

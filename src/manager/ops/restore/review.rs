@@ -20,7 +20,7 @@ use crate::{
     },
     connect,
     outcome::{Failure, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state of its v3 keys. Select an earlier one with --at, --revision or --id. To get v2 keys back, name a backup with --id";
@@ -59,7 +59,7 @@ impl<'a> Job<'a> {
         self,
         source: &mut RestoreSource<'a>,
         mut link: Option<&mut Link>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(Snapshot, bool), Failure> {
         let Self { arguments, spec, backups, is_new, environment, .. } = self;
         // The size of a backed-up state is known only once it has been read.
@@ -67,9 +67,9 @@ impl<'a> Job<'a> {
         // A restore that is refused anyway is announced without reading its files.
         let admitted = match self.admit(link.as_deref_mut(), source, bytes).await {
             Ok(_) => {
-                let read = self.read(source, link.as_deref_mut(), reporter).await;
+                let read = self.read(source, link.as_deref_mut(), session).await;
                 if let Some(link) = link.as_deref_mut().filter(|_| !is_new) {
-                    report_damage(&backups.catalog, &mut link.agent, reporter).await;
+                    report_damage(&backups.catalog, &mut link.agent, session).await;
                 }
                 let snapshot = read?;
                 // The agents count three copies, and a dry run may have left no fourth on their disk.
@@ -92,35 +92,35 @@ impl<'a> Job<'a> {
                 let last =
                     last_recovery(agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
                 check_time(point.state, arguments.selector.at, last.map(|it| it.started_ms))?;
-                reporter.error(&text);
+                session.error(&text);
             }
         }
         let evidence = admitted.as_ref().ok().and_then(|it| Some(it.0.as_ref()?.json.as_str()));
         let v2 = v2_keys::announcement(source, arguments.discard_v2_keys);
-        self.announcement(source, evidence).iter().chain(&v2).for_each(|it| reporter.error(it));
+        self.announcement(source, evidence).iter().chain(&v2).for_each(|it| session.error(it));
         if arguments.skip_hash_check && matches!(source, RestoreSource::File { .. }) {
-            reporter.warning("--skip-hash-check: no checksum is verified, so damage inside the values would not be noticed");
+            session.warning("--skip-hash-check: no checksum is verified, so damage inside the values would not be noticed");
         }
         if let Some(agent) = &mut running {
             shorter_archive(agent, source, &*environment.disk)
                 .await?
-                .inspect(|it| reporter.warning(it));
+                .inspect(|it| session.warning(it));
         }
         let (found, snapshot) = admitted?;
         if let RestoreSource::Backup(point) = &*source {
-            latest::confirm(backups, &arguments.selector, point, arguments.dry_run, reporter)?;
+            latest::confirm(backups, &arguments.selector, point, arguments.dry_run, session)?;
         }
         let weakening = match running.zip(found) {
             Some((agent, found)) => {
                 if arguments.dry_run && !arguments.no_backup && found.serves {
-                    reporter.error(BACKUP_NOT_CHECKED);
+                    session.error(BACKUP_NOT_CHECKED);
                 }
-                Box::pin(self.confirm_v2_removal(source, agent, found.serves, reporter)).await?;
+                Box::pin(self.confirm_v2_removal(source, agent, found.serves, session)).await?;
                 access::of_existing_cluster(source, &found, lineage.as_ref(), &backups.catalog)?
             }
             None => access::of_new_cluster(source, spec, &backups.catalog),
         };
-        weakening.map_or(Ok(()), |it| it.under(spec).confirm(arguments, reporter))?;
+        weakening.map_or(Ok(()), |it| it.under(spec).confirm(arguments, session))?;
         Ok((snapshot, weakening.is_some()))
     }
 

@@ -24,7 +24,8 @@ use super::{
 use crate::{
     catalog::restore_point::{RestorePoint, choose_and_read, fault_lines},
     outcome::{Failure, USAGE},
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 /// The plain snapshot that the agents restore.
@@ -49,12 +50,12 @@ impl<'a> Job<'a> {
     pub(super) fn read_here(
         self,
         source: &mut RestoreSource<'a>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Snapshot, Failure> {
         let (arguments, disk) = (self.arguments, &*self.environment.disk);
         let discards = arguments.discard_v2_keys;
         let file = match source {
-            RestoreSource::Backup(point) => self.replay(point, reporter)?,
+            RestoreSource::Backup(point) => self.replay(point, session)?,
             RestoreSource::File { file, facts, bytes, unpacked } => {
                 let is_edited = arguments.skip_hash_check || discards && facts.v2.is_some();
                 let copy = match unpacked.take() {
@@ -110,14 +111,14 @@ impl<'a> Job<'a> {
     fn replay(
         self,
         point: &mut RestorePoint<'a>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Temporary, Failure> {
         let catalog = &self.backups.catalog;
         let (read, file) = choose_and_read(self.backups, self.request(), |point| {
             let (manifest, revision) = (point.manifest, point.state.revision);
             // Like the announcement, this goes to standard error even with `--output json`.
-            reporter.start_progress(Output::Text);
-            reporter.step(format!("Reading the backed-up state at revision {revision}"));
+            session.start_progress(Output::Text);
+            session.step(format!("Reading the backed-up state at revision {revision}"));
             let detail = || match catalog.replayed_revision() {
                 Some(reached) => format!("deltas read up to revision {reached}"),
                 None => "unpacking and checking files".to_owned(),
@@ -127,12 +128,12 @@ impl<'a> Job<'a> {
                 let leases = Leases::Recorded { unknown_ttl: self.arguments.unknown_lease_ttl };
                 catalog.unpack_with_leases(disk, manifest, revision, History::Dropped, leases, to)
             };
-            let file = reporter.during(detail, || self.in_scratch(manifest.snapshot.bytes, unpack));
-            reporter.clear();
+            let file = session.during(detail, || self.in_scratch(manifest.snapshot.bytes, unpack));
+            session.clear();
             Ok(file?)
         })?;
         for fault in fault_lines(catalog) {
-            reporter.warning(&format!("used other files because of {fault}"));
+            session.warning(&format!("used other files because of {fault}"));
         }
         let bytes = self.environment.disk.open(&file.path, Open::Read)?.len()?;
         *point = RestorePoint { bytes, ..read };

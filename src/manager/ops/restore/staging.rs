@@ -13,7 +13,7 @@ use super::{
 use crate::{
     environment::Environment,
     outcome::{Failure, Outcome},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// How long a leader agent may still commit a restore whose command has disconnected.
@@ -76,7 +76,7 @@ impl Staging {
         &mut self,
         Staged { request, owner }: Staged,
         done: &Result<Outcome, Failure>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) {
         let (agent, is_remote) = (&mut self.link.agent, self.link.remote_host.is_some());
         let path = &request.snapshot;
@@ -97,7 +97,7 @@ impl Staging {
             Owner::Command(_) | Owner::Operator => !is_removed && is_remote,
         };
         if is_kept {
-            reporter.error(&format!(
+            session.error(&format!(
                 "keeping {path} because the restore may still need it; the next restore removes it"
             ));
         }

@@ -22,7 +22,8 @@ use crate::{
     catalog::discover::ClusterBackups,
     connect,
     outcome::{Failure, REFUSED},
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 pub(super) struct Stored<'a> {
@@ -33,7 +34,7 @@ pub(super) struct Stored<'a> {
     pub(super) backups: &'a OnceCell<ClusterBackups>,
     /// Whether an earlier restore of this revision is what the operator has asked for.
     pub(super) is_desired: Box<dyn Fn(i64) -> bool>,
-    pub(super) audited: Option<Audited<'a>>,
+    pub(super) audited: Option<Audited>,
 }
 
 pub(super) struct Selected<'a> {
@@ -48,34 +49,31 @@ pub(super) struct Selected<'a> {
 impl<'a> Source for Stored<'a> {
     type Reviewed = Selected<'a>;
 
-    async fn review(
-        &mut self,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Review<Selected<'a>>, Failure> {
+    async fn review(&mut self, session: &mut Session) -> Result<Review<Selected<'a>>, Failure> {
         let Self { arguments, destination, backups, .. } = *self;
         let (target, is_dry_run) = (&mut self.target, arguments.dry_run);
         // This comes before the selection, because a rebuilt cluster's backups hide those of the lost one.
         if let Some(earlier) = Box::pin(target.earlier_rebuild()).await? {
             let desired = arguments.selector.revision;
             self.is_desired = Box::new(move |revision| desired.is_none_or(|it| it == revision));
-            return Ok(announce(earlier, reporter));
+            return Ok(announce(earlier, session));
         }
 
-        let listed = Box::pin(target.list_backups(reporter)).await?;
+        let listed = Box::pin(target.list_backups(session)).await?;
         let (backups, is_new) = (backups.get_or_init(|| listed), target.is_new());
         let (spec, environment) = (&destination.loaded.spec, destination.environment);
         let job = Job { arguments, spec, backups, is_new, environment };
         let mut source = job.select()?;
-        let mut link = Box::pin(target.connect(job, &source, reporter)).await?;
+        let mut link = Box::pin(target.connect(job, &source, session)).await?;
         if let Some(earlier) = running_restore(link.as_mut().filter(|_| !is_dry_run)).await? {
             let desired = source.revision();
             self.is_desired = Box::new(move |revision| desired == Some(revision));
-            return Ok(announce(earlier, reporter));
+            return Ok(announce(earlier, session));
         }
 
         let (snapshot, weakens_access) =
-            Box::pin(job.review(&mut source, link.as_mut(), reporter)).await?;
-        Box::pin(target.check(job, reporter)).await?;
+            Box::pin(job.review(&mut source, link.as_mut(), session)).await?;
+        Box::pin(target.check(job, session)).await?;
         if let Some(link) = &mut link {
             link.check_upload(&snapshot, is_dry_run).await?;
             job.refuse_repetition(&mut link.agent, &source, &snapshot).await?;
@@ -88,12 +86,12 @@ impl<'a> Source for Stored<'a> {
     async fn begin(
         &mut self,
         Selected { job, source, link, .. }: &mut Selected<'a>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Link, Failure> {
-        self.target.confirm(job.backups, reporter)?;
+        self.target.confirm(job.backups, session)?;
         match link.take() {
             Some(link) => Ok(link),
-            None => Box::pin(self.target.provision(*job, source, reporter)).await,
+            None => Box::pin(self.target.provision(*job, source, session)).await,
         }
     }
 
@@ -101,7 +99,7 @@ impl<'a> Source for Stored<'a> {
         &mut self,
         Selected { job, source, mut snapshot, weakens_access, .. }: Selected<'a>,
         staging: &mut Staging,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Staged, Failure> {
         let Job { arguments, environment, .. } = job;
         let Link { agent, remote_host } = &mut staging.link;
@@ -110,7 +108,7 @@ impl<'a> Source for Stored<'a> {
         if job.is_new
             && remote_host.is_some()
             && let Some(there) =
-                Box::pin(job.read_again_on_host(&source, &snapshot, agent, reporter)).await?
+                Box::pin(job.read_again_on_host(&source, &snapshot, agent, session)).await?
         {
             snapshot = there;
         }
@@ -124,8 +122,8 @@ impl<'a> Source for Stored<'a> {
         let found = may_begin(agent, source.bytes(), has_v2_keys, Some(arguments)).await?;
         if let Some(host) = remote_host.as_ref().filter(|_| is_here) {
             // Like the announcement, this goes to standard error even with `--output json`.
-            reporter.start_progress(Output::Text);
-            reporter.step(format!("sending the snapshot to {host}"));
+            session.start_progress(Output::Text);
+            session.step(format!("sending the snapshot to {host}"));
         }
         let request = RecoverRequest {
             snapshot_host: found.host,
@@ -138,28 +136,27 @@ impl<'a> Source for Stored<'a> {
             ..RecoverRequest::default()
         };
         let (file, agent) = ((&*snapshot.path, snapshot.owner), Some(agent.clone()));
-        let staged = staging.send(file, request, environment, |it| reporter.update(it)).await?;
-        reporter.clear();
-        self.audited =
-            Some(Audited::start(agent, "restore", source.name(), environment, reporter).await);
+        let staged = staging.send(file, request, environment, |it| session.update(it)).await?;
+        session.clear();
+        self.audited = Some(Audited::start(agent, "restore", source.name(), session).await);
         Ok(staged)
     }
 
     async fn finish(
         &mut self,
         agent: &mut AgentClient<Channel>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         if let Some(audited) = &mut self.audited {
             audited.continue_with(agent.clone());
         }
-        self.target.finish(agent, reporter).await
+        self.target.finish(agent, session).await
     }
 }
 
-fn announce<T>(earlier: Earlier, reporter: &mut dyn Reporter) -> Review<T> {
+fn announce<T>(earlier: Earlier, session: &mut Session) -> Review<T> {
     let id = earlier.restore.id;
-    reporter.error(&format!(
+    session.error(&format!(
         "an earlier command has started restore {id}, so no other state is restored"
     ));
     Review::Earlier(Box::new(earlier))

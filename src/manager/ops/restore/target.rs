@@ -24,7 +24,7 @@ use crate::{
         pending_rebuild::PendingRebuild,
         ssh::{self, Prepared, Setup},
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 const EXISTS: &str = "nothing was restored: the cluster already exists, but its agents did not answer at first\nTo replace its data, run the command again without --ssh";
@@ -54,7 +54,7 @@ impl<'a> Target<'a> {
     pub(super) async fn find(
         destination: Destination<'a>,
         arguments: &'a RestoreRequest,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Self, Failure> {
         let Destination { loaded, agent_options, environment, .. } = destination;
         let spec = &loaded.spec;
@@ -81,7 +81,7 @@ impl<'a> Target<'a> {
                 return of(Kind::NewHosts);
             }
         }
-        let is_enrolled = Box::pin(destination.enrol(reporter)).await?;
+        let is_enrolled = Box::pin(destination.enrol(session)).await?;
         let is_new = !is_enrolled || destination.is_new_and_formable().await?;
         of(if is_new { Kind::Joined { is_enrolled } } else { Kind::Running })
     }
@@ -99,14 +99,14 @@ impl<'a> Target<'a> {
     /// The backups to choose from. A new cluster may use those of an earlier one.
     pub(super) async fn list_backups(
         &mut self,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<ClusterBackups, Failure> {
         let (source, environment) = (&self.arguments.source, self.destination.environment);
         match &mut self.kind {
-            Kind::Rebuild(rebuild) => rebuild.list_backups(reporter).await,
+            Kind::Rebuild(rebuild) => rebuild.list_backups(session).await,
             _ if self.arguments.from_snapshot.is_some() => Listing::default().only_cluster(),
-            Kind::Running => discover::list_cluster_backups(source, environment, reporter).await,
-            _ => discover::listed(source, environment, reporter).await?.only_cluster(),
+            Kind::Running => discover::list_cluster_backups(source, session).await,
+            _ => discover::listed(source, session).await?.only_cluster(),
         }
     }
 
@@ -116,29 +116,25 @@ impl<'a> Target<'a> {
         &self,
         job: Job<'_>,
         source: &RestoreSource<'_>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Option<Link>, Failure> {
         // The command that made a copy also refreshes it, but that of a finished rebuild must not run again.
         if self.arguments.ssh.ssh.is_some() && !job.is_new && source.original(job.spec).is_none() {
             return Err(Refusal::NotPending.into());
         }
-        job.check_isolation(source, reporter)?;
+        job.check_isolation(source, session)?;
         if !matches!(self.kind, Kind::Running | Kind::Joined { is_enrolled: true }) {
             return Ok(None);
         }
         if job.is_new && job.v2(source).is_some() {
             self.destination.check_v2_keys().await?;
         }
-        let Some(agent) = self.destination.agent().await? else { return Ok(None) };
+        let Some(agent) = self.destination.agent(session).await? else { return Ok(None) };
         Link::new(agent, |host| !host.is_empty() && !host::is_local(host)).await.map(Some)
     }
 
     /// Checks what can be known about hosts that have yet to be set up.
-    pub(super) async fn check(
-        &self,
-        job: Job<'_>,
-        reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
+    pub(super) async fn check(&self, job: Job<'_>, session: &mut Session) -> Result<(), Failure> {
         if matches!(self.kind, Kind::Running | Kind::Joined { .. }) {
             return Ok(());
         }
@@ -146,11 +142,10 @@ impl<'a> Target<'a> {
             rebuild.check_store_credentials()?;
         }
         if self.arguments.dry_run {
-            self.set_up(job, reporter).await?;
+            self.set_up(job, session).await?;
             if self.arguments.ssh.ssh.is_none() {
                 let Destination { agent_options, environment, .. } = self.destination;
-                Box::pin(enrol::check_joined(job.spec, agent_options, environment, reporter))
-                    .await?;
+                Box::pin(enrol::check_joined(job.spec, agent_options, session)).await?;
             }
         }
         Ok(())
@@ -180,14 +175,14 @@ impl<'a> Target<'a> {
     pub(super) fn confirm(
         &self,
         backups: &ClusterBackups,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let action = match &self.kind {
-            Kind::Rebuild(rebuild) => return rebuild.confirm(backups, reporter),
+            Kind::Rebuild(rebuild) => return rebuild.confirm(backups, session),
             Kind::NewHosts => "create it",
             Kind::Running | Kind::Joined { .. } => "restore it",
         };
-        reporter.confirm_name(
+        session.confirm_name(
             &self.destination.loaded.spec.name,
             self.arguments.confirm.as_ref(),
             action,
@@ -199,16 +194,16 @@ impl<'a> Target<'a> {
         &mut self,
         job: Job<'_>,
         source: &RestoreSource<'_>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Link, Failure> {
         if let Kind::Rebuild(rebuild) = &self.kind {
             // Enrolment reads the revocations from the record.
             rebuild.pending.save(&*job.environment.disk)?;
         }
-        self.prepared = self.set_up(job, reporter).await?;
+        self.prepared = self.set_up(job, session).await?;
         let mut occupied = Failure::new(REFUSED, EXISTS);
         if let Kind::Rebuild(rebuild) = &mut self.kind {
-            Box::pin(self.destination.enrol(reporter)).await?;
+            Box::pin(self.destination.enrol(session)).await?;
             Box::pin(rebuild.check_again(job.backups)).await?;
             occupied = Refusal::Occupied.into();
         }
@@ -225,12 +220,12 @@ impl<'a> Target<'a> {
         Link::new(agent, |_| true).await
     }
 
-    async fn set_up(&self, job: Job<'_>, reporter: &mut dyn Reporter) -> Result<Prepared, Failure> {
+    async fn set_up(&self, job: Job<'_>, session: &mut Session) -> Result<Prepared, Failure> {
         let Destination { agent_options, is_dry_run, output, environment, .. } = self.destination;
         let stored = job.backups.catalog.sources().first().map(|it| &it.store);
         let backups = stored.filter(|_| matches!(self.kind, Kind::Rebuild(_)));
         let setup = Setup::new(job.spec, &self.arguments.ssh, agent_options, output);
-        Box::pin(ssh::prepare(Setup { backups, is_dry_run, ..setup }, environment, reporter)).await
+        Box::pin(ssh::prepare(Setup { backups, is_dry_run, ..setup }, session)).await
     }
 
     /// Runs after a new cluster has formed, and before it gets its data.
@@ -243,7 +238,7 @@ impl<'a> Target<'a> {
     pub(super) async fn finish(
         &self,
         agent: &mut AgentClient<Channel>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let Destination { loaded, output, environment, .. } = self.destination;
         let (spec, is_copy) = (&loaded.spec, !matches!(self.kind, Kind::Rebuild(_)));
@@ -252,20 +247,13 @@ impl<'a> Target<'a> {
         }
         connect::refresh_context(agent).await;
         if is_copy {
-            Box::pin(certificates::register(
-                agent,
-                &spec.source,
-                Contact::Changing,
-                environment,
-                reporter,
-            ))
-            .await;
+            Box::pin(certificates::register(agent, &spec.source, Contact::Changing, session)).await;
         }
-        Box::pin(ca_archive::send::update(agent, spec, environment, reporter)).await;
+        Box::pin(ca_archive::send::update(agent, spec, session)).await;
         if let Kind::Rebuild(rebuild) = &self.kind {
-            rebuild.finish(reporter)?;
+            rebuild.finish(session)?;
         }
-        self.prepared.conclude(spec, true, output, reporter);
+        self.prepared.conclude(spec, true, output, session);
         Ok(())
     }
 }

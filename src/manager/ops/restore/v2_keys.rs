@@ -11,7 +11,7 @@ use crate::{
     connect,
     consent::Consent,
     outcome::{Failure, REFUSED, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// The line for the announcement, if the source has v2 content.
@@ -65,7 +65,7 @@ impl Job<'_> {
         source: &RestoreSource<'_>,
         agent: &mut AgentClient<Channel>,
         serves: bool,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let Self { arguments, spec, backups, .. } = self;
         let is_accepted = arguments.discard_v2_keys || arguments.selector.accepts_loss;
@@ -86,7 +86,7 @@ impl Job<'_> {
         };
         let danger = format!("{present}. This restore removes them, because its source has none");
         Consent { danger: &danger, options: &["--discard-v2-keys"] }
-            .require(arguments.dry_run, reporter)
+            .require(arguments.dry_run, session)
     }
 }
 

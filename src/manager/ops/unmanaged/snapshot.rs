@@ -24,7 +24,7 @@ use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED},
     private_dir,
-    reporter::Reporter,
+    session::Session,
 };
 
 const DOCTOR: &str = "Run `etcd-manager doctor --endpoints URLS --cluster`";
@@ -33,10 +33,10 @@ const DOCTOR: &str = "Run `etcd-manager doctor --endpoints URLS --cluster`";
 pub async fn usage(
     options: EndpointOptions,
     query: &UsageQuery,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<UsageReport, Failure> {
-    reporter.step("Reading a snapshot".to_owned());
+    let environment = &*session.environment();
+    session.step("Reading a snapshot".to_owned());
     let at_ms = base::unix_ms(environment.clock.wall());
     let download = move |dir: &Path, environment: &Environment| {
         let (disk, path) = (&*environment.disk, dir.join("snapshot.db"));
@@ -52,7 +52,7 @@ pub async fn usage(
     let download = private_dir::run(&parent, "download", environment, download);
     let (file, facts, database) = crate::reporter::polling(
         &environment.meter,
-        |it| reporter.update(&|| it.to_owned()),
+        |it| session.update(&|| it.to_owned()),
         download,
     )
     .await?;
@@ -63,7 +63,7 @@ pub async fn usage(
         facts.revision,
         query,
         &scratch,
-        reporter,
+        session,
     )?;
     if let Some(database) = database {
         report.set_database(database, facts.revision);

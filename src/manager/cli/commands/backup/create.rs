@@ -5,7 +5,6 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, value_parser};
 use ops::{
     endpoints::EndpointOptions,
-    environment::Environment,
     outcome::{Failure, Outcome, USAGE},
     reporter::{Output, Reporter},
     unmanaged::{
@@ -19,7 +18,7 @@ use spec::Retention;
 use crate::{
     options::endpoints::{ENDPOINTS, MANAGED_ONLY, UNMANAGED, variable},
     revisions::command_line,
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 #[derive(Debug, Args)]
@@ -144,18 +143,18 @@ pub(super) async fn run(
     endpoints: EndpointOptions,
     destination: &DestinationArgs,
     output: Output,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let request = destination.request(endpoints)?;
     if output == Output::Text {
-        ui.line("Taking a snapshot and restoring it as a test ...");
+        session.line("Taking a snapshot and restoring it as a test ...");
     }
-    let created = ui.watch(&environment.meter, output, create(request, environment)).await?;
+    let created = session.watch(&environment.meter, output, create(request, environment)).await?;
     if output == Output::Json {
-        ui.json(&created)?;
+        session.json(&created)?;
     } else {
-        print(&created, ui);
+        print(&created, session);
     }
     if !created.problems.is_empty() {
         return Err(Failure::failed(created.problems.join("\n")));

@@ -19,7 +19,6 @@ use ops::{
         restore_point::{MomentError, OptionNames, RestorePointSelector, moment},
     },
     connect,
-    environment::Environment,
     outcome::{Failure, Outcome, USAGE},
     reporter::{Output, Reporter},
 };
@@ -28,6 +27,7 @@ use spec::ClusterSpec;
 use crate::{
     options::{BackupSourceArgs, output_format, parsed::Parsed},
     revisions::{self, RECENT_REVISIONS, RevisionSource, Timeline},
+    ui::Session,
 };
 
 /// Without `--since`, the comparison starts at least this far back if backups do. It is the default of `keep-deltas`.
@@ -127,51 +127,48 @@ struct Comparison<'a> {
     ends_earlier: bool,
 }
 
-pub(crate) async fn diff(
-    arguments: &Diff,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn diff(arguments: &Diff, session: &mut Session) -> Result<Outcome, Failure> {
     let spec = spec_of(&arguments.source).await.ok();
     // Ask before the listing, which has the agent store all earlier writes.
     let running = Box::pin(running_cluster(arguments, spec.as_ref())).await;
-    let mut cluster_backups =
-        list_cluster_backups(&arguments.source, environment, reporter).await?;
+    let mut cluster_backups = list_cluster_backups(&arguments.source, session).await?;
     cluster_backups.catalog.spare_object_stores();
-    let mut comparison = Comparison::locate(arguments, &cluster_backups, environment.clock.wall())?;
+    let mut comparison =
+        Comparison::locate(arguments, &cluster_backups, session.environment.clock.wall())?;
     let Comparison { since, until, prefix, starts_later, ends_earlier, .. } = &mut comparison;
-    let scratch = read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
-    reporter.start_progress(arguments.output);
-    let mut old = since.read(prefix, &scratch, reporter).map_err(|it| for_option("--since", it))?;
+    let scratch =
+        read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, &session.environment)?;
+    session.start_progress(arguments.output);
+    let mut old = since.read(prefix, &scratch, session).map_err(|it| for_option("--since", it))?;
     let differs = (since.epoch, since.revision) != (until.epoch, until.revision);
-    let new = differs.then(|| until.read(prefix, &scratch, reporter));
+    let new = differs.then(|| until.read(prefix, &scratch, session));
     let new = new.transpose().map_err(|it| for_option("--until", it))?;
-    print::range(since, until, prefix, reporter);
+    print::range(since, until, prefix, &mut session.reporter);
     if *starts_later {
-        reporter.aside("The backups do not reach back to --since, so this starts at the earliest recorded state.");
+        session.aside("The backups do not reach back to --since, so this starts at the earliest recorded state.");
     }
     if *ends_earlier {
-        reporter.aside(&format!("No writes are recorded after revision {}.", until.revision));
+        session.aside(&format!("No writes are recorded after revision {}.", until.revision));
     }
     let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
-    since.note.iter().filter(|_| since.note != until.note).for_each(|note| reporter.aside(note));
+    since.note.iter().filter(|_| since.note != until.note).for_each(|note| session.aside(note));
     match until.note.clone().or(unrecorded) {
-        Some(note) if arguments.until.is_none() => reporter.aside(&format!(
+        Some(note) if arguments.until.is_none() => session.aside(&format!(
             "{note}. Run `etcd-manager backup create` to include the current state."
         )),
-        Some(note) => reporter.aside(&note),
+        Some(note) => session.aside(&note),
         None => {}
     }
     if !arguments.keys {
-        reporter.step("Comparing keys".to_owned());
+        session.step("Comparing keys".to_owned());
     }
     let mut compared = 0_u64;
     let mut visit = |change, key: &[u8]| {
         compared += 1;
         if arguments.keys {
-            print::key(change, key, reporter);
+            print::key(change, key, &mut session.reporter);
         } else {
-            reporter.update(&|| format!("{compared} keys"));
+            session.update(&|| format!("{compared} keys"));
         }
     };
     let net = match new {
@@ -181,10 +178,10 @@ pub(crate) async fn diff(
         None => net_change::unchanged(&mut || old.next_pair(), &mut visit),
     };
     let net = net.map_err(|error| read_keys::scratch_failed(&scratch, &error))?;
-    print::net(&net, reporter);
-    let history = comparison.list_revisions(reporter);
-    comparison.suggest_restores(history, &net, reporter);
-    revisions::end(reporter);
+    print::net(&net, &mut session.reporter);
+    let history = comparison.list_revisions(&mut session.reporter);
+    comparison.suggest_restores(history, &net, &mut session.reporter);
+    revisions::end(&mut session.reporter);
     Ok(Outcome::Done)
 }
 

@@ -13,7 +13,7 @@ use ops::{
     reporter::{Output, Reporter},
 };
 
-use crate::ui::Ui;
+use crate::ui::{Session, Ui};
 
 const AGENT_ONLY: [&str; 2] = ["id", "agent"];
 
@@ -56,18 +56,18 @@ impl DrillArgs {
 pub(super) async fn run(
     request: DrillRequest,
     output: Output,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     if output == Output::Text {
-        ui.line("Restoring the latest state into a temporary member ...");
+        session.line("Restoring the latest state into a temporary member ...");
     }
     let (report, status) =
-        ui.watch(&environment.meter, output, ops::drill::drill(request, environment)).await;
+        session.watch(&environment.meter, output, ops::drill::drill(request, environment)).await;
     if output == Output::Json {
-        ui.line(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
+        session.line(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
     } else {
-        print(&report, ui);
+        print(&report, session);
     }
     if report.passed {
         Ok(Outcome::Done)
@@ -79,22 +79,23 @@ pub(super) async fn run(
 pub(super) async fn of_snapshot(
     path: &Path,
     output: Output,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
-    let report = ui
+    let environment = &*session.environment();
+    let report = session
         .watch(&environment.meter, output, ops::drill::verify_snapshot(path, environment))
         .await?;
     if output == Output::Json {
-        return ui.json(&report).map(|()| Outcome::Done);
+        return session.json(&report).map(|()| Outcome::Done);
     }
     let SnapshotReport { revision, keys, leases, verification_level } = report;
-    ui.line(&format!("{}: revision {revision}, keys: {keys}, leases: {leases}", path.display()));
-    ui.line(&format!(
+    session
+        .line(&format!("{}: revision {revision}, keys: {keys}, leases: {leases}", path.display()));
+    session.line(&format!(
         "Its checksum matches and a member starts from it (level: {verification_level})."
     ));
     if keys == 0 {
-        ui.warning("the snapshot has no keys");
+        session.warning("the snapshot has no keys");
     }
     Ok(Outcome::Done)
 }

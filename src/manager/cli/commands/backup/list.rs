@@ -12,7 +12,6 @@ use ops::{
         discover::{catalog_of, listed},
         restore_point::{fault_lines, missing_key},
     },
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
@@ -20,7 +19,7 @@ use serde::Serialize;
 
 use crate::{
     options::{BackupSourceArgs, output_format, parsed::Parsed},
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 const COLUMNS: [&str; 8] =
@@ -65,12 +64,9 @@ struct Row<'a> {
     damage: Option<String>,
 }
 
-pub(super) async fn list(
-    list: &List,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let listing = listed(&list.backup_source, environment, ui).await?;
+pub(super) async fn list(list: &List, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
+    let listing = listed(&list.backup_source, session).await?;
     let mut clusters: BTreeMap<_, Vec<ListedLocation>> = BTreeMap::new();
     for source in &listing.sources {
         let key = (listing.is_earlier(source), source.store.directory_name());
@@ -79,7 +75,8 @@ pub(super) async fn list(
     let catalogs: Vec<Catalog> =
         clusters.into_values().map(|it| catalog_of(it, environment)).collect();
     if list.read_data {
-        ui.quiet_step("Reading all files")
+        session
+            .quiet_step("Reading all files")
             .metered(&environment.meter, |_| catalogs.iter().for_each(Catalog::check_all));
         let source = &list.backup_source;
         // The backups in `--from` may be of any cluster.
@@ -87,25 +84,27 @@ pub(super) async fn list(
             && source.from.is_none()
             && let Some(mut agent) = find_agent(&source.spec_file, &source.agent_options).await
         {
-            report_damage(own, &mut agent, ui).await;
+            report_damage(own, &mut agent, session).await;
         }
         catalogs.iter().find_map(missing_key).map_or(Ok(()), Err)?;
     }
     if list.output == Output::Json {
         let text =
             serde_json::to_string_pretty(&catalogs.iter().flat_map(rows).collect::<Vec<_>>());
-        ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        session.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
     } else {
         if catalogs.iter().all(|catalog| catalog.listed_backups().next().is_none()) {
-            ui.line("no backups");
+            session.line("no backups");
         }
         let now_ms = base::unix_ms(environment.clock.wall());
         for catalog in &catalogs {
             if let Some(earlier) = catalog.sources().first().filter(|it| listing.is_earlier(it)) {
                 let name = earlier.store.directory_name();
-                ui.line(&format!("\nAn earlier cluster of this name; `--from {name}` selects it."));
+                session.line(&format!(
+                    "\nAn earlier cluster of this name; `--from {name}` selects it."
+                ));
             }
-            print(catalog, now_ms, ui);
+            print(catalog, now_ms, session);
         }
     }
     let mut faults: Vec<String> = catalogs.iter().flat_map(fault_lines).collect();

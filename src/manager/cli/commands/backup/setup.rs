@@ -8,7 +8,6 @@ use ops::{
     backup_setup::{BackupSetup, SetupRequest},
     ca_archive::send,
     connect,
-    environment::Environment,
     host_files::{is_single_machine, secrets},
     outcome::{Failure, OK, Outcome, REFUSED},
     planning,
@@ -27,7 +26,7 @@ use wire::agentpb::{CreateBackupRequest, agent_client::AgentClient};
 use crate::{
     edit_spec::{self, EditArgs},
     options::{SshArgs, parsed::Parsed},
-    ui::{Ui, confirm},
+    ui::{Session, Ui, confirm},
 };
 
 /// How long the agents may take to store the rebuild kit after the backup.
@@ -47,14 +46,11 @@ pub(crate) struct SetupArgs {
     how: EditArgs,
 }
 
-pub(super) async fn run(
-    arguments: &SetupArgs,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(super) async fn run(arguments: &SetupArgs, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let how = &arguments.how;
     let (agent_options, output) = (&how.request.agent_options, how.request.output);
-    let base = edit_spec::base(how, ui).await?;
+    let base = edit_spec::base(how, session).await?;
     pending_rebuild::check_none(&base.before.spec, &*environment.disk)?;
     let ca = Ledger::find(&base.before.spec)?.map(|ledger| ledger.pki);
     if !base.has_file() {
@@ -79,46 +75,46 @@ pub(super) async fn run(
     };
     let setup = BackupSetup::plan(&base.before, request, &*environment.disk)?;
     let after = &setup.after;
-    setup.notes().for_each(|it| ui.error(it));
+    setup.notes().for_each(|it| session.error(it));
     if how.dry_run {
-        edit_spec::show(&base.diff(after, how), output, ui);
-        report_files(&setup, "would write", output, ui);
+        edit_spec::show(&base.diff(after, how), output, session);
+        report_files(&setup, "would write", output, session);
         return Ok(Outcome::Done);
     }
     setup.check_replacement(&base.before.spec)?;
     setup.write(&*environment.disk)?;
-    report_files(&setup, "wrote", output, ui);
+    report_files(&setup, "wrote", output, session);
     if how.no_apply {
-        base.save(after, how, ui)?;
-        note(&setup.advice(), output, ui);
+        base.save(after, how, session)?;
+        note(&setup.advice(), output, session);
         manual_copies(&setup)
             .iter()
-            .for_each(|it| ui.error(&format!("Before you apply the spec: {it}")));
+            .for_each(|it| session.error(&format!("Before you apply the spec: {it}")));
         return Ok(Outcome::Done);
     }
-    Box::pin(prepare_hosts(&setup, arguments, environment, ui)).await?;
-    confirm::before_edit(after, agent_options, ui).await?;
-    base.save(after, how, ui)?;
+    Box::pin(prepare_hosts(&setup, arguments, session)).await?;
+    confirm::before_edit(after, agent_options, session).await?;
+    base.save(after, how, session)?;
     // Printed first, because backups are encrypted to the key even if a later step fails.
-    if !ui.is_step {
-        note(&(setup.advice() + "\n"), output, ui);
+    if !session.is_step {
+        note(&(setup.advice() + "\n"), output, session);
     }
-    let outcome =
-        Box::pin(base.apply(after.clone(), how, how.request.timeout, environment, ui)).await?.0?;
+    let outcome = Box::pin(base.apply(after.clone(), how, how.request.timeout, session)).await?.0?;
     if outcome.code() != OK {
         return Ok(outcome);
     }
     let mut agent = connect::require_agent(&after.spec, agent_options).await?;
     if let Some(pki) = &ca {
         // The apply only warns if it cannot store the CA.
-        let sent = Box::pin(send::send(&mut agent, pki, &after.spec, environment, ui)).await;
+        let sent = Box::pin(send::send(&mut agent, pki, &after.spec, session)).await;
         sent.map_err(|error| {
             Failure::failed(format!("cannot store the CA with the backups: {error}"))
         })?;
     }
-    let outcome = Box::pin(back_up(&mut agent, output, ui)).await;
+    let outcome = Box::pin(back_up(&mut agent, output, session)).await;
     let disk = &*environment.disk;
-    Box::pin(ops::provision::digests::record_reported(&mut agent, &after.spec, disk, ui)).await;
+    Box::pin(ops::provision::digests::record_reported(&mut agent, &after.spec, disk, session))
+        .await;
     outcome
 }
 
@@ -144,9 +140,9 @@ async fn back_up(
 async fn prepare_hosts(
     setup: &BackupSetup,
     arguments: &SetupArgs,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(), Failure> {
+    let environment = &*session.environment();
     let (request, after) = (&arguments.how.request, &setup.after);
     let refused = |text: String| {
         Failure::new(
@@ -167,9 +163,11 @@ async fn prepare_hosts(
         options.copy.extend(in_spec.map(|to| format!("{}={}", file.local.display(), to.display())));
     }
     let hosts = Setup::new(&after.spec, &options, &request.agent_options, request.output);
-    Box::pin(ssh::prepare(hosts, environment, ui)).await?;
+    Box::pin(ssh::prepare(hosts, session)).await?;
     let text = match planning::plan_of(after, &request.agent_options, environment).await {
-        Ok(plan) if plan.refused || !plan.view().missing_binaries.is_empty() => plan.text_for(ui),
+        Ok(plan) if plan.refused || !plan.view().missing_binaries.is_empty() => {
+            plan.text_for(session.is_verbose())
+        }
         Err(failure) if failure.code == REFUSED => failure.text,
         planned => return planned.map(drop),
     };

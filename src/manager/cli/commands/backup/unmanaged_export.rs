@@ -9,13 +9,12 @@ use ops::{
         loss,
     },
     cleaner,
-    environment::Environment,
     outcome::{Failure, USAGE},
     reporter::Reporter,
     unmanaged::export::{RestoreFacts, lag, restore_commands},
 };
 
-use crate::ui::Ui;
+use crate::ui::Session;
 
 /// The value of `--initial-cluster`: each member's name and peer URLs.
 #[derive(Debug, Clone)]
@@ -70,18 +69,18 @@ pub(super) fn finish(
     route: Route<'_>,
     out: &Path,
     members: Option<&Members>,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<(), Failure> {
+    let environment = &*session.environment();
     let (disk, manifest, file) = (&*environment.disk, route.manifest, out.display().to_string());
     let Some(cluster) = &manifest.unmanaged else { return Ok(()) };
     let count = manifest.keys.map_or_default(|keys| format!(", keys: {keys}"));
     let verified = if route.is_verified { "" } else { ", NOT verified" };
-    ui.error(&format!("exported backup {} to {file}{count}{verified}", manifest.id));
+    session.error(&format!("exported backup {} to {file}{count}{verified}", manifest.id));
     for warning in
         loss::warnings(catalog, manifest.id).into_iter().chain(shortfall(catalog, manifest))
     {
-        ui.warning(&warning);
+        session.warning(&warning);
     }
     let SnapshotUse { is_kubernetes, alarms } = SnapshotUse::read(disk, out)?;
     let voters = members.map_or(&cluster.voters, |it| &it.0);
@@ -89,8 +88,8 @@ pub(super) fn finish(
     let lag = lag(manifest.id, catalog.recorded_states(), now_ms);
     let facts =
         RestoreFacts { version: &cluster.version, voters, lag, is_kubernetes, alarms: &alarms };
-    ui.line(&restore_commands(facts, &file, now_ms).join("\n"));
-    ui.line(
+    session.line(&restore_commands(facts, &file, now_ms).join("\n"));
+    session.line(
         "# To restore a second time, export again: the same commands would repeat the revisions.",
     );
     if let Some((files, job)) = Files::of(catalog, manifest)?.zip(manifest.job()) {
@@ -100,7 +99,7 @@ pub(super) fn finish(
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", dir.display())))?;
         pki::gitignore::add_if_near(&dir);
         let host = job.host.escape_debug();
-        ui.error(&format!(
+        session.error(&format!(
             "exported the files of host {host} to {} (count: {count})",
             dir.display()
         ));

@@ -14,7 +14,6 @@ use ops::{
             report::{Point, Row, UsageReport},
         },
     },
-    environment::Environment,
     outcome::Failure,
     reporter::{Output, Reporter},
 };
@@ -26,7 +25,7 @@ use crate::{
         output_format,
         parsed::Parsed,
     },
-    ui::Ui,
+    ui::Session,
 };
 
 /// The options that select stored data instead of a running cluster.
@@ -75,11 +74,7 @@ enum Sort {
     Writes,
 }
 
-pub(super) async fn run(
-    arguments: &Usage,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<(), Failure> {
+pub(super) async fn run(arguments: &Usage, session: &mut Session) -> Result<(), Failure> {
     let query = UsageQuery {
         prefix: arguments.prefix.clone().unwrap_or_default().0,
         depth: arguments.depth.into(),
@@ -94,22 +89,22 @@ pub(super) async fn run(
     };
     let endpoints = arguments.endpoints.options(&arguments.source.agent_options.tls)?;
     let report = if let Some(options) = endpoints {
-        Box::pin(ops::unmanaged::snapshot::usage(options, &query, environment, ui)).await?
+        Box::pin(ops::unmanaged::snapshot::usage(options, &query, session)).await?
     } else if let Some(path) = &arguments.from_snapshot {
-        usage::of_snapshot(path, &query, environment, ui)?
+        usage::of_snapshot(path, &query, session)?
     } else {
         let period = arguments.since.unwrap_or(DEFAULT_PERIOD);
         let request = UsageRequest { id: arguments.id.clone(), period, query };
-        usage::of_backups(&arguments.source, &request, environment, ui).await?
+        usage::of_backups(&arguments.source, &request, session).await?
     };
     if arguments.output == Output::Json {
-        return ui.json(&report);
+        return session.json(&report);
     }
     let mut sections = vec![heading(&report), space(&report), prefixes(&report)];
     sections.extend(keys("LARGEST KEYS", &report.largest_keys));
     sections.extend(keys("MOST REWRITTEN KEYS", &report.most_written_keys));
-    ui.print(&sections.join("\n"));
-    report.notes.iter().for_each(|note| ui.error(note));
+    session.print(&sections.join("\n"));
+    report.notes.iter().for_each(|note| session.error(note));
     Ok(())
 }
 

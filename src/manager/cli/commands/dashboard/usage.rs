@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::{runtime::Handle, task::spawn_blocking};
 
-use crate::ui::Ui;
+use crate::ui::{Session, Ui};
 
 /// A report is reused for this long, because each measurement reads up to two full backups.
 const REUSE: Duration = Duration::from_secs(60);
@@ -87,11 +87,11 @@ async fn update(panel: Arc<Panel>) {
 async fn measure(Panel { source, environment, .. }: &Panel) -> Result<UsageReport, Failure> {
     let query =
         UsageQuery { prefix: Vec::new(), depth: 2, limit: PREFIXES, order: UsageOrder::Size };
-    let (request, ui) = (UsageRequest { id: None, period: DEFAULT_PERIOD, query }, &mut Ui::new());
+    let request = UsageRequest { id: None, period: DEFAULT_PERIOD, query };
+    let session = &mut Session::new(environment.clone(), Ui::new());
     let agent = audit::find_agent(&source.spec_file, &source.agent_options).await;
-    let audited =
-        Audited::start(agent, "backup-usage", "dashboard".to_owned(), environment, ui).await;
-    let result = usage::of_backups(source, &request, environment, ui).await;
-    audited.end(result.as_ref().map_or_else(|failure| failure.code, |_| OK), "", ui).await;
+    let audited = Audited::start(agent, "backup-usage", "dashboard".to_owned(), session).await;
+    let result = usage::of_backups(source, &request, session).await;
+    audited.end(result.as_ref().map_or_else(|failure| failure.code, |_| OK), "", session).await;
     result
 }

@@ -10,13 +10,16 @@ use serde_json::json;
 use wire::agentpb::{KeyChange, ReplayQuery};
 
 use super::{History, Recent, end_table, print_limits};
-use crate::revisions::{column_width, command_line, restore_command};
+use crate::{
+    revisions::{column_width, command_line, restore_command},
+    ui::Session,
+};
 
 pub(super) async fn show(
     arguments: &History,
     span: Span,
     reader: &mut HistoryReader,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let key = arguments.subject();
     let query = ReplayQuery {
@@ -33,11 +36,13 @@ pub(super) async fn show(
         tracker.observe(&change);
         if arguments.all { table.row(&change, reporter) } else { recent.push(change) }
     };
-    reader.replay(&query, reporter, &mut visit).await?;
-    recent.rows.iter().for_each(|change| table.row(change, reporter));
-    end_table(table.is_empty, recent.omitted, reporter);
+    reader.replay(&query, session, &mut visit).await?;
+    recent.rows.iter().for_each(|change| table.row(change, &mut session.reporter));
+    end_table(table.is_empty, recent.omitted, &mut session.reporter);
     match tracker.earlier {
-        Some(earlier) => Box::pin(suggest_restore(arguments, earlier, reader, reporter)).await,
+        Some(earlier) => {
+            Box::pin(suggest_restore(arguments, earlier, reader, &mut session.reporter)).await
+        }
         None => Ok(()),
     }
 }

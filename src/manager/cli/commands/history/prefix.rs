@@ -11,13 +11,16 @@ use serde_json::json;
 use wire::agentpb::{KeyChange, ReplayQuery};
 
 use super::{History, Recent, end_table, print_limits};
-use crate::revisions::{RevisionSource, Timeline, command_line, deletion, restore_command};
+use crate::{
+    revisions::{RevisionSource, Timeline, command_line, deletion, restore_command},
+    ui::Session,
+};
 
 pub(super) async fn show(
     arguments: &History,
     span: Span,
     reader: &mut HistoryReader,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let query = ReplayQuery {
         key: arguments.subject().to_vec().into(),
@@ -36,18 +39,18 @@ pub(super) async fn show(
         first_deletion: None,
         namespaces: Recent::new(),
     };
-    reader.replay(&query, reporter, &mut |change, reporter| summary.add(&change, reporter)).await?;
+    reader.replay(&query, session, &mut |change, reporter| summary.add(&change, reporter)).await?;
     let is_empty = summary.open.is_none();
-    summary.close_revision(reporter);
-    summary.recent.rows.iter().for_each(|entry| summary.table.entry(entry, reporter));
-    end_table(is_empty, summary.recent.omitted, reporter);
+    summary.close_revision(&mut session.reporter);
+    summary.recent.rows.iter().for_each(|entry| summary.table.entry(entry, &mut session.reporter));
+    end_table(is_empty, summary.recent.omitted, &mut session.reporter);
     let namespaces = std::mem::take(&mut summary.namespaces.rows);
     if summary.deleted.count > 0 {
         let oldest = reader.retained().await?.oldest;
-        summary.suggest_restores(arguments, oldest, reporter);
+        summary.suggest_restores(arguments, oldest, &mut session.reporter);
     }
     for (revision, key) in namespaces {
-        print_namespace(arguments, revision, &key, reporter);
+        print_namespace(arguments, revision, &key, &mut session.reporter);
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `init --from`: recovers a cluster's spec and CA from its backups. With hosts, it prepares a rebuild.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use ops::{
     certificates::{self, Contact},
@@ -8,7 +8,6 @@ use ops::{
         self,
         options::{AgentOptions, TlsOptions},
     },
-    environment::Environment,
     outcome::{Failure, Outcome},
     provision::enrol::tokens::shown,
     rebuild::{source::SourceRequest, workstation::Recovered},
@@ -19,21 +18,21 @@ use similar::TextDiff;
 use spec::Loaded;
 
 use super::write_spec;
-use crate::ui::{Ui, confirm};
+use crate::ui::{Session, confirm};
 
 pub(super) async fn run(
     request: &SourceRequest<'_>,
     file: &Path,
     (hosts, operator): (&[String], Option<&str>),
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let is_default = file == Path::new(connect::DEFAULT);
     let file = std::path::absolute(file)?;
     let mut recovered = Recovered::read(request, &file, hosts, environment)?;
-    recovered.source.warnings.iter().for_each(|text| ui.warning(text));
-    ui.warnings(&recovered.loaded.warnings);
-    review(&recovered, ui)?;
+    recovered.source.warnings.iter().for_each(|text| session.warning(text));
+    session.warnings(&recovered.loaded.warnings);
+    review(&recovered, session)?;
     // The times of files lag behind the clock by up to a tick.
     let started = environment.clock.wall() - Duration::from_millis(20);
     let (environment, certificate) = &Box::pin(recovered.write(operator, environment)).await?;
@@ -58,21 +57,22 @@ pub(super) async fn run(
         modified.iter().for_each(|at| report(*at >= started, dir, "your credentials"));
         connect::context::path().iter().for_each(|path| report(true, path, "your contexts"));
     }
-    ui.print(&base::table(&rows));
-    recovered.gaps(environment)?.iter().for_each(|text| ui.warning(text));
+    session.print(&base::table(&rows));
+    recovered.gaps(environment)?.iter().for_each(|text| session.warning(text));
     let users = &recovered.loaded.spec.accounts.users;
     if let Some(name) = operator.filter(|it| !users.is_empty() && !users.contains_key(*it)) {
-        ui.warning(&format!(
+        session.warning(&format!(
             "the spec has no etcd user {name}. To use `ctl`, run `etcd-manager user add {name} --role root` once the cluster serves"
         ));
     }
     if hosts.is_empty() {
-        Box::pin(check_cluster(&recovered.loaded, environment, ui)).await;
+        session.environment = Arc::new(environment.clone());
+        Box::pin(check_cluster(&recovered.loaded, session)).await;
         return Ok(Outcome::Done);
     }
     let ssh = connect::ssh_user::option(&recovered.loaded.spec.name);
     let option = if is_default { String::new() } else { format!(" --file {}", shown(&file)) };
-    ui.line(&format!(
+    session.line(&format!(
         "\nNo host has been changed. Review the spec, then rebuild the cluster:\n\n    \
          etcd-manager restore{option} {ssh} --offline-key {}\n\n\
          Without SSH, run `etcd-manager join` on each host with its token from {}, and omit --ssh.",
@@ -83,48 +83,55 @@ pub(super) async fn run(
 }
 
 /// Shows the stored settings, and obtains a confirmation. A script needs none for its own spec file.
-fn review(recovered: &Recovered, ui: &mut Ui) -> Result<(), Failure> {
+fn review(recovered: &Recovered, session: &mut Session) -> Result<(), Failure> {
     let spec = &recovered.loaded.spec;
-    ui.line(&format!("Found cluster {} in {}:", spec.name, recovered.source.store.dir().display()));
-    recovered.review().iter().for_each(|(name, value)| ui.line(&format!("  {name:17} {value}")));
+    session.line(&format!(
+        "Found cluster {} in {}:",
+        spec.name,
+        recovered.source.store.dir().display()
+    ));
+    recovered
+        .review()
+        .iter()
+        .for_each(|(name, value)| session.line(&format!("  {name:17} {value}")));
     if let Some(stored) = &recovered.other_text {
         let (file, diff) =
             (shown(&spec.source), TextDiff::from_lines(stored, &recovered.loaded.text));
         let diff = diff.unified_diff().header("the stored spec", &file).to_string();
         let diff = Vec::from_iter(diff.lines().map(agent::escape_controls)).join("\n");
-        ui.warning(&format!("{file} differs from the stored spec, and is used instead of it:\n{diff}\nIf the file is outdated, update it, for example with `git pull`, and run this command again"));
+        session.warning(&format!("{file} differs from the stored spec, and is used instead of it:\n{diff}\nIf the file is outdated, update it, for example with `git pull`, and run this command again"));
     }
-    ui.line(if recovered.own_text.is_some() {
+    session.line(if recovered.own_text.is_some() {
         "The settings are those of your spec file.\n"
     } else {
         "Anyone with write access to the backups could have changed these settings.\n"
     });
     // A host could obtain the CA by adding its own recipient to the stored spec.
     let shares_ca = recovered.fingerprint.is_some() && !recovered.other_recipients().is_empty();
-    if ui.assumes_yes() || !ui.can_ask() && recovered.own_text.is_some() && !shares_ca {
+    if session.assumes_yes() || !session.can_ask() && recovered.own_text.is_some() && !shares_ca {
         return Ok(());
     }
     if shares_ca {
-        ui.error("The stored spec has other recipients, which could decrypt the CA.");
+        session.error("The stored spec has other recipients, which could decrypt the CA.");
     }
-    confirm::require("Are these settings yours?", ui)
+    confirm::require("Are these settings yours?", session)
 }
 
 /// Compares the recovered spec with the running cluster's, and registers the new operator certificate.
-async fn check_cluster(loaded: &Loaded, environment: &Environment, ui: &mut Ui) {
+async fn check_cluster(loaded: &Loaded, session: &mut Session) {
     let options = AgentOptions { agent: None, tls: TlsOptions::default() };
     let Loaded { spec, text, .. } = loaded;
     if let Some(mut agent) = connect::find_agent(spec, &options).await
         && let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await
     {
-        certificates::register(&mut agent, &spec.source, Contact::Reading, environment, ui).await;
+        certificates::register(&mut agent, &spec.source, Contact::Reading, session).await;
         if applied.text != *text {
-            ui.warning("the applied spec differs from your file. Compare it with the output of `etcd-manager spec` before the next `apply`");
+            session.warning("the applied spec differs from your file. Compare it with the output of `etcd-manager spec` before the next `apply`");
         }
-        return ui.line(&format!(
+        return session.line(&format!(
             "\nThis machine manages cluster {} again. Your earlier credentials are not revoked; if they were stolen, see docs/operations/rebuild.md#stolen-machines.",
             spec.name
         ));
     }
-    ui.warning("no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/handbook/disasters.md#all-hosts-are-lost instead");
+    session.warning("no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/handbook/disasters.md#all-hosts-are-lost instead");
 }

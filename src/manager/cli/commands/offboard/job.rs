@@ -22,20 +22,17 @@ use wire::agentpb::{
 use super::Offboard;
 use crate::{
     certificates::locate::{PkiDirArgs, PkiLocation},
-    ui::Ui,
+    ui::Session,
 };
 
 /// Runs a command line without the program's name.
-pub(crate) type RunStep = for<'a> fn(
-    Vec<String>,
-    &'a Environment,
-    &'a mut Ui,
-) -> LocalBoxFuture<'a, Result<Outcome, Failure>>;
+pub(crate) type RunStep =
+    for<'a> fn(Vec<String>, &'a mut Session) -> LocalBoxFuture<'a, Result<Outcome, Failure>>;
 
 pub(super) struct Job<'a> {
     pub(super) arguments: &'a Offboard,
     pub(super) environment: &'a Environment,
-    pub(super) ui: &'a mut Ui,
+    pub(super) session: &'a mut Session,
     run_step: RunStep,
 }
 
@@ -44,10 +41,10 @@ impl<'a> Job<'a> {
         arguments: &'a Offboard,
         run_step: RunStep,
         environment: &'a Environment,
-        ui: &'a mut Ui,
+        session: &'a mut Session,
     ) -> Result<Self, Failure> {
-        ui.is_step = true;
-        let job = Self { arguments, environment, ui, run_step };
+        session.is_step = true;
+        let job = Self { arguments, environment, session, run_step };
         job.store().map(drop)?;
         Ok(job)
     }
@@ -112,9 +109,9 @@ impl<'a> Job<'a> {
     /// Announces and runs a command, and fails unless it succeeds.
     pub(super) async fn step(&mut self, words: &[&str]) -> Result<(), Failure> {
         let shown = Vec::from_iter(words.iter().map(|it| base::shell::word(it))).join(" ");
-        self.ui.line(&format!("\n==> etcd-manager {shown}"));
+        self.session.line(&format!("\n==> etcd-manager {shown}"));
         let words = words.iter().map(|&it| it.to_owned()).chain(self.selection()).collect();
-        match (self.run_step)(words, self.environment, self.ui).await?.code() {
+        match (self.run_step)(words, self.session).await?.code() {
             OK => Ok(()),
             code => Err(Failure::new(code, format!("`etcd-manager {shown}` has not finished"))),
         }

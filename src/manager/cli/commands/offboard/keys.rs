@@ -40,7 +40,7 @@ pub(super) fn create(job: &mut Job<'_>, record: &mut Offboarding) -> Result<(), 
     let opens = Keyring::for_reading(disk, old).opens(recipients);
     opens.map_err(|error| Failure::new(USAGE, format!("cannot use {}: {error}", shown(old))))?;
     let (file, public) = new_keys::offline_key(old, &spec, disk)?;
-    job.ui.line(&format!("wrote {}: the new offline key", shown(&file)));
+    job.session.line(&format!("wrote {}: the new offline key", shown(&file)));
     record.key = Some((std::path::absolute(file)?, public));
     Ok(())
 }
@@ -86,13 +86,13 @@ pub(super) async fn replace(job: &mut Job<'_>, record: &Offboarding) -> Result<(
     // The command names the new keys, but not an edit that someone has made since its last run.
     let changed = spec::settings::differing(&applied.text, &after.text);
     if changed.iter().all(|key| ["backup.recipients", "backup.key-file"].contains(&key.as_str())) {
-        crate::ui::confirm::allow_edit(&after, job.ui);
+        crate::ui::confirm::allow_edit(&after, job.session);
     }
     let ssh = ssh.iter().flat_map(|user| ["--ssh", user]);
     job.step(&Vec::from_iter(std::iter::once("apply").chain(ssh))).await?;
     // The apply only warns if it cannot store the CA.
     let mut agent = job.agent().await?;
-    let sent = Box::pin(send::send(&mut agent, &found.dir, &after.spec, environment, job.ui)).await;
+    let sent = Box::pin(send::send(&mut agent, &found.dir, &after.spec, job.session)).await;
     sent.map_err(|error| {
         Failure::failed(format!("cannot encrypt the CA to the new key: {error}"))
     })?;
@@ -163,7 +163,7 @@ pub(super) async fn drill(job: &mut Job<'_>, record: &Offboarding) -> Result<(),
         return Ok(());
     };
     let key_file = require_new_key(job, record)?.display().to_string();
-    records::await_kit(&mut job.agent().await?, job.ui).await;
+    records::await_kit(&mut job.agent().await?, job.session).await;
     let store =
         OldStore::of(&spec, &job.found()?.dir, disk).map(|it| it.current.display().to_string());
     let words = ["backup", "verify", "--from", &from, "--offline-key", &key_file];

@@ -203,7 +203,7 @@ pub(super) fn check_leftovers(job: &mut Job<'_>, record: &mut Offboarding) -> Re
                 store.discard_copy()?;
             }
             Some(Access::Rejected) => {
-                job.ui.line("\nthe store rejects the old credentials");
+                job.session.line("\nthe store rejects the old credentials");
                 store.discard_copy()?;
             }
             None => {}
@@ -249,7 +249,7 @@ pub(super) fn resume(job: &Job<'_>, record: &Offboarding, is_held: bool) -> Stri
         }
         _ => {}
     }
-    words.extend(job.ui.assumes_yes().then(|| "--yes".to_owned()));
+    words.extend(job.session.assumes_yes().then(|| "--yes".to_owned()));
     words.insert(0, record.command());
     format!("{} run:\n  {}", if is_held { "Then" } else { "To resume," }, words.join(" "))
 }

@@ -5,7 +5,6 @@ use std::fmt::Write;
 use clap::Args;
 use ops::{
     certificates::Contact,
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
@@ -18,7 +17,7 @@ use super::orphans;
 use crate::{
     certificates::{locate::PkiDirArgs, records},
     options::output_format,
-    ui::Ui,
+    ui::Session,
 };
 
 const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
@@ -32,11 +31,7 @@ pub(crate) struct Show {
     pub(crate) output: Output,
 }
 
-pub(super) async fn run(
-    show: &Show,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(super) async fn run(show: &Show, session: &mut Session) -> Result<Outcome, Failure> {
     let found = show.location.find()?;
     let none = || {
         let dir = found.dir.display();
@@ -45,18 +40,18 @@ pub(super) async fn run(
     if !found.dir.exists() {
         return Err(none());
     }
-    let store = found.open(environment)?;
-    records::exchange_if_reachable(&found, &store, Contact::Reading, ui).await;
+    let store = found.open(&session.environment)?;
+    records::exchange_if_reachable(&found, &store, Contact::Reading, session).await;
     let mut shown = store.show()?;
     Box::pin(orphans::mark(&mut shown, &found, &store)).await;
     match show.output {
         Output::Json => {
             let text = serde_json::to_string_pretty(&shown);
-            ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+            session.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
         }
-        Output::Text => ui.print(&table(&shown)),
+        Output::Text => session.print(&table(&shown)),
     }
-    store.expired_elsewhere().iter().for_each(|it| ui.error(it));
+    store.expired_elsewhere().iter().for_each(|it| session.error(it));
     let bad = shown
         .certificates
         .iter()

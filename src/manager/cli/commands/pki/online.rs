@@ -24,7 +24,7 @@ use wire::agentpb::{CertificatesRequest, RestartRequest};
 
 use crate::{
     certificates::{agents::Agents, records},
-    ui::Ui,
+    ui::Session,
 };
 
 /// Agents close the connections of a dropped CA within two seconds. A restart that is requested
@@ -41,7 +41,7 @@ pub(crate) struct Rotation<'a> {
     pub(crate) distributed: bool,
     /// The time limit for each restart.
     pub(crate) timeout: Duration,
-    pub(crate) ui: &'a mut Ui,
+    pub(crate) session: &'a mut Session,
 }
 
 /// The spec that says to whom a new CA is encrypted, or `None` if its key stays on disk.
@@ -64,7 +64,7 @@ impl Rotation<'_> {
             self.agents.ask(host).await?;
         }
         self.phases().await.map_err(|failure| match failure.code {
-            code if code == HELD || self.ui.is_step => failure,
+            code if code == HELD || self.session.is_step => failure,
             code => {
                 let distributed = if self.distributed { " --distributed" } else { "" };
                 let advice = format!("To resume, run `etcd-manager pki rotate{distributed}`");
@@ -83,7 +83,7 @@ impl Rotation<'_> {
         if store.state()? != RotationState::Reissuing {
             // No client can have files that do not exist yet.
             self.distributed = false;
-            self.ui.line("phase 1 of 3: trust both CAs");
+            self.session.line("phase 1 of 3: trust both CAs");
             store.rotate(RotationPhase::Trust, true)?;
             self.save().await?;
             self.distribute(&store.trusted()?).await?;
@@ -94,16 +94,16 @@ impl Rotation<'_> {
         self.save().await?;
         let gap = records::exchange(self.agents, store).await?;
         self.await_clients(&reissued, gap.as_deref())?;
-        self.ui.line("phase 2 of 3: replace each host's issuer and certificates");
+        self.session.line("phase 2 of 3: replace each host's issuer and certificates");
         for host in &self.agents.hosts {
             self.replace_issuer(host).await?;
         }
-        self.ui.line("phase 3 of 3: drop the old CA");
+        self.session.line("phase 3 of 3: drop the old CA");
         self.distribute(store.authority()?.certificate()).await?;
         // Last, because this marks the rotation as finished.
         store.rotate(RotationPhase::Drop, true)?;
         self.save().await?;
-        self.ui.line(&format!(
+        self.session.line(&format!(
             "the CA is replaced. Copies of {} must be replaced too; clients can now use the \
              ca.pem without the old CA",
             self.agents.operator.display()
@@ -131,7 +131,7 @@ impl Rotation<'_> {
             .try_for_each(|it| it.update(store))?;
         let Some(spec) = self.spec else { return Ok(()) };
         let mut agent = agents.client(&agents.hosts[0])?;
-        match Box::pin(send::send_from(&mut agent, store, spec, self.ui)).await {
+        match Box::pin(send::send_from(&mut agent, store, spec, self.session)).await {
             // An outdated directory must not replace another workstation's rotation.
             Err(error) if is_keyless(&store.dir) || error.is_outdated() => {
                 return Err(Failure::new(
@@ -139,8 +139,8 @@ impl Rotation<'_> {
                     format!("cannot store the CA in the cluster: {error}"),
                 ));
             }
-            Err(error) => self.ui.error(&error.warning()),
-            Ok(()) => records::await_kit(&mut agent, self.ui).await,
+            Err(error) => self.session.error(&error.warning()),
+            Ok(()) => records::await_kit(&mut agent, self.session).await,
         }
         Ok(())
     }
@@ -155,25 +155,27 @@ impl Rotation<'_> {
             if answer.bundle != bundle {
                 return Err(Failure::failed(format!("{host} has not stored the CA bundle")));
             }
-            self.ui.line(&format!("  {host} has the CA bundle"));
+            self.session.line(&format!("  {host} has the CA bundle"));
             stale.extend(answer.stale_nodes.into_iter().map(|node| (host, node)));
         }
         if !stale.is_empty() {
             tokio::time::sleep(RECONNECTED).await;
         }
         for (host, node) in stale {
-            self.ui.line(&format!("  restarting {node}: etcd reads the bundle only at startup"));
+            self.session
+                .line(&format!("  restarting {node}: etcd reads the bundle only at startup"));
             let request =
                 RestartRequest { node: node.clone(), timeout_ms: base::millis(self.timeout) };
             // Dropping the client would close its connection, and with it the stream.
             let mut agent = self.agents.client(host)?;
             let lines = agent.restart(request).await?.into_inner();
-            let interrupted = if self.ui.is_step {
+            let interrupted = if self.session.is_step {
                 "interrupted"
             } else {
                 "interrupted; run `etcd-manager pki rotate` to resume"
             };
-            let outcome = self.ui.follow_with_message(interrupted, lines, Output::Text).await?;
+            let outcome =
+                self.session.follow_with_message(interrupted, lines, Output::Text).await?;
             if outcome.code() != 0 || self.agents.ask(host).await?.stale_nodes.contains(&node) {
                 let text = format!(
                     "the restart of {node} is not confirmed, so it may lack the new CA bundle"
@@ -197,20 +199,20 @@ impl Rotation<'_> {
         let is_new = |dir: &PathBuf| reissued.iter().any(|file| file.starts_with(dir));
         let is_alone = clients.is_empty() && !admits_anyone && gap.is_none();
         let is_confirmed = self.distributed && !clients.iter().any(is_new);
-        if self.ui.is_step && !self.distributed {
+        if self.session.is_step && !self.distributed {
             return Err(Failure::new(HELD, "the rotation is waiting for the clients"));
         }
-        let has_missing = records::print_missing(self.store, gap, self.ui)?;
+        let has_missing = records::print_missing(self.store, gap, self.session)?;
         if !has_missing && (is_alone || is_confirmed) {
             return Ok(());
         }
         for dir in &clients {
             let name = dir.file_name().unwrap_or_default().to_string_lossy();
-            self.ui.line(&format!("copy     {}/ to {name}", dir.display()));
+            self.session.line(&format!("copy     {}/ to {name}", dir.display()));
         }
         if admits_anyone {
             let bundle = self.store.authority_file();
-            self.ui.line(&format!("copy     {} to every client", bundle.display()));
+            self.session.line(&format!("copy     {} to every client", bundle.display()));
         }
         let reissue = if has_missing {
             "Reissue each missing holder, or run `etcd-manager pki revoke NAME`. "
@@ -247,7 +249,7 @@ impl Rotation<'_> {
         if dir.exists() && !is_in_use {
             store.move_to_archive(&copy, &copy.replace('/', "-"))?;
         }
-        self.ui.line(&format!("  {host} uses its new issuer"));
+        self.session.line(&format!("  {host} uses its new issuer"));
         Ok(())
     }
 }

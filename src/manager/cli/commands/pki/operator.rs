@@ -10,10 +10,11 @@ use ops::{
 };
 use pki::store::{PEOPLE, Store, leaf};
 
-use crate::{certificates::locate::is_same, ui::Ui};
+use crate::{certificates::locate::is_same, ui::Session};
 
 /// Runs before a command. Problems are only warnings, because the command may not need a context.
-pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
+pub(crate) fn refresh(session: &mut Session) {
+    let environment = &*session.environment();
     let Ok(contexts) = context::load() else { return };
     for context in &contexts.all {
         let Some(file) = &context.cert else { continue };
@@ -28,8 +29,8 @@ pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
         }
         let name = &context.name;
         match renew(context, file, environment) {
-            Ok(()) => ui.error(&format!("renewed your certificate for {name}")),
-            Err(reason) => ui.warning(&format!(
+            Ok(()) => session.error(&format!("renewed your certificate for {name}")),
+            Err(reason) => session.warning(&format!(
                 "your certificate for {name} is valid only until {}, and {reason}. Run \
                  `etcd-manager pki issue {} --for {} --renew --offline-key FILE`, or ask another \
                  operator for a new {}",

@@ -11,37 +11,37 @@ use pki::store::{Holder, IssueRequest, Store};
 use super::print;
 use crate::{
     certificates::{locate::PkiLocation, records},
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 pub(super) async fn issue(
     found: &PkiLocation,
     store: &Store,
     request: &IssueRequest,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let (name, holder) = (&request.name, request.holder);
     if !request.hosts.is_empty() {
         return Err(Failure::new(USAGE, "--san applies only to host certificates"));
     }
     let was_operator = store.is_operator(name);
-    print(&store.issue(request)?, ui);
+    print(&store.issue(request)?, session);
     let own = found.own_certificate().filter(|it| it.name == *name && holder == Holder::Operator);
     if let Some(own) = own.filter(|_| request.renew)
         && own.install(store)?
     {
-        ui.line(&format!("updated  {}, which your context uses", own.file().display()));
+        session.line(&format!("updated  {}, which your context uses", own.file().display()));
     }
-    records::exchange_if_reachable(found, store, Contact::Changing, ui).await;
+    records::exchange_if_reachable(found, store, Contact::Changing, session).await;
     if was_operator && holder != Holder::Operator {
         let after = if holder == Holder::Reader { "reader" } else { "client" };
-        ui.warning(&format!(
+        session.warning(&format!(
             "the role of {name} changed from operator to {after}, so the new \
              certificate cannot change the cluster. To undo this, run `etcd-manager pki issue \
              {name} --for operator --renew`, with the same --dir, --file or --context"
         ));
     }
-    warn_of_demotion(found, store, name, ui)?;
+    warn_of_demotion(found, store, name, session)?;
     Ok(Outcome::Done)
 }
 

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use ops::{
-    environment::Environment,
     outcome::{Failure, Outcome},
     reporter::{Output, Reporter},
 };
@@ -10,7 +9,7 @@ use ops::{
 use crate::{
     certificates::{locate::PkiDirArgs, revoke},
     restarts::close_connections,
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -22,20 +21,16 @@ pub(crate) struct Revoke {
     pub(crate) location: PkiDirArgs,
 }
 
-pub(crate) async fn run(
-    arguments: &Revoke,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(arguments: &Revoke, session: &mut Session) -> Result<Outcome, Failure> {
     let (found, name) = (arguments.location.find()?, &arguments.holder);
-    let (serials, agents) = revoke::revoke(&found, name, environment, ui).await?;
+    let (serials, agents) = revoke::revoke(&found, name, session).await?;
     for serial in serials {
-        ui.line(&revoke::line(name, &serial));
+        session.line(&revoke::line(name, &serial));
     }
     // Without managed TLS, the certificates are valid only for the agents.
     if agents.spec.pki.is_some() && !agents.spec.stock_binaries().is_empty() {
         let mut agent = Box::pin(agents.any_client()).await?;
-        Box::pin(close_connections(&mut agent, &agents.spec, name, Output::Text, ui)).await?;
+        Box::pin(close_connections(&mut agent, &agents.spec, name, Output::Text, session)).await?;
     }
     Ok(Outcome::Done)
 }

@@ -9,7 +9,6 @@ use ops::{
         self,
         options::{AgentOptions, TlsOptions},
     },
-    environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
@@ -28,7 +27,7 @@ use crate::{
         agents::Agents,
         locate::{PkiDirArgs, PkiLocation},
     },
-    ui::Ui,
+    ui::{Session, Ui},
 };
 
 #[derive(Debug, Args)]
@@ -43,13 +42,9 @@ pub(crate) struct Upgrade {
     pub(super) location: PkiDirArgs,
 }
 
-pub(crate) async fn run(
-    upgrade: &Upgrade,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(crate) async fn run(upgrade: &Upgrade, session: &mut Session) -> Result<Outcome, Failure> {
     let found = upgrade.location.find()?;
-    let store = found.open(environment)?;
+    let store = found.open(&session.environment)?;
     store.authority()?;
     if store.state()? != RotationState::Idle {
         let text = "a CA rotation is in progress; finish it with `etcd-manager pki rotate` first";
@@ -59,11 +54,11 @@ pub(crate) async fn run(
     let desired = restricted(&agents.spec, &agents.applied.text)?;
     check(&agents, &desired).await?;
     // `status` cannot see the readers, so they come before the steps that end its warnings.
-    reissue_readers(&store, &agents, ui).await?;
-    replace_issuers(&store, &agents, ui).await?;
+    reissue_readers(&store, &agents, session).await?;
+    replace_issuers(&store, &agents, session).await?;
     // `apply` may lock the PKI directory.
     drop(store);
-    update_file(&found, &agents, ui).await;
+    update_file(&found, &agents, session).await;
     let agent_options = as_operator(&agents, &upgrade.location);
     let how = ApplySettings {
         timeout: Some(upgrade.timeout),
@@ -73,14 +68,14 @@ pub(crate) async fn run(
         deadline: None,
         now: upgrade.now,
     };
-    let outcome = apply_spec::apply_loaded(desired, how, environment, ui).await?;
+    let outcome = apply_spec::apply_loaded(desired, how, session).await?;
     if outcome.code() != OK {
-        ui.error(
+        session.error(
             "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it, with \
              --now if it should not wait for a maintenance window",
         );
     } else if agents.spec.nodes.iter().any(|node| node.binary != Binary::InTree) {
-        ui.note(
+        session.note(
             "stock etcd still accepts earlier reader certificates that this PKI directory no \
              longer holds, such as renewed ones. Only `etcd-manager pki rotate` excludes them",
         );
@@ -115,7 +110,11 @@ async fn check(agents: &Agents, desired: &Loaded) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn reissue_readers(store: &Store, agents: &Agents, ui: &mut Ui) -> Result<(), Failure> {
+async fn reissue_readers(
+    store: &Store,
+    agents: &Agents,
+    session: &mut Session,
+) -> Result<(), Failure> {
     for dir in store.people()? {
         let (file, _) = pair(&dir, "client");
         if !store.exists(&file)? {
@@ -128,10 +127,11 @@ async fn reissue_readers(store: &Store, agents: &Agents, ui: &mut Ui) -> Result<
         // Revoke first: a second run would skip a reader that has its new file.
         let serial = base::hex(&old.serial);
         let name = &old.common_name;
-        agents.revoke(name, std::slice::from_ref(&serial), ui).await?;
+        agents.revoke(name, std::slice::from_ref(&serial), session).await?;
         store.renew(&file, None)?;
-        ui.line(&format!("revoked  the certificate of the reader {name} (serial {serial})"));
-        ui.line(&format!("copy     {}/ to {name}, who has no access until then", dir.display()));
+        session.line(&format!("revoked  the certificate of the reader {name} (serial {serial})"));
+        session
+            .line(&format!("copy     {}/ to {name}, who has no access until then", dir.display()));
     }
     Ok(())
 }

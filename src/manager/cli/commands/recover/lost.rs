@@ -28,7 +28,10 @@ use super::{
     snapshot_file,
     verdict::Situation,
 };
-use crate::{options::offline_key, ui::Ui};
+use crate::{
+    options::offline_key,
+    ui::{Session, Ui},
+};
 
 /// How long the agents may take to elect a leader and take over their nodes in a new control group.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
@@ -52,7 +55,7 @@ struct Run<'a> {
 pub(super) async fn recover(
     job: Job<'_>,
     names: &[String],
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let spec = job.spec;
     let has_node = |host: &String| spec.nodes.iter().any(|node| node.host == *host);
@@ -69,7 +72,7 @@ pub(super) async fn recover(
     let lost = Lost::find(spec, names, &others, Box::pin(lacks_only_agents(&job))).await?;
     let mut hosts = lost.hosts.clone();
     hosts.retain(|host| has_node(host) || of_voters.contains(host));
-    Box::pin(recover_without(&Job { hosts: &hosts, ..job }, &lost, ui)).await
+    Box::pin(recover_without(&Job { hosts: &hosts, ..job }, &lost, session)).await
 }
 
 /// Whether an agent without a quorum observes that the members have one.
@@ -80,32 +83,37 @@ async fn lacks_only_agents(job: &Job<'_>) -> bool {
 }
 
 /// The hosts of `job` are those of `lost` that have a node or a voter.
-async fn recover_without(job: &Job<'_>, lost: &Lost, ui: &mut Ui) -> Result<Outcome, Failure> {
+async fn recover_without(
+    job: &Job<'_>,
+    lost: &Lost,
+    session: &mut Session,
+) -> Result<Outcome, Failure> {
     let mut run = Run { job, lost, group: None };
     let found = Box::pin(run.inspect()).await?;
     if job.needs_backup(&found.evidence, &found.plan) && job.arguments.output == Output::Text {
-        return Box::pin(job.restore_backup(ui)).await;
+        return Box::pin(job.restore_backup(session)).await;
     }
     let checked = Box::pin(run.check(&found)).await?;
     let (acts, arguments) = (run.acts(&found) && checked.is_ok(), job.arguments);
     if arguments.output == Output::Text {
-        ui.print(&run.situation(&found).text(acts));
-        ui.line(&run.evidence_text(&found, ui.is_verbose()));
+        session.print(&run.situation(&found).text(acts));
+        session.reporter.line(&run.evidence_text(&found, session.is_verbose()));
     }
     let proceeds = acts && !arguments.dry_run;
-    let agreed = checked.and_then(|()| if proceeds { run.confirm(&found, ui) } else { Ok(()) });
+    let agreed =
+        checked.and_then(|()| if proceeds { run.confirm(&found, session) } else { Ok(()) });
     if arguments.output == Output::Json && (!proceeds || agreed.is_err()) {
-        ui.line(&run.document(&found).to_string());
+        session.line(&run.document(&found).to_string());
     }
     agreed?;
     let commands = run.next_commands(&found.plan);
-    let outcome = if proceeds { Box::pin(run.act(found, ui)).await? } else { Outcome::Done };
+    let outcome = if proceeds { Box::pin(run.act(found, session)).await? } else { Outcome::Done };
     if outcome.code() == OK && (proceeds || !acts) && !commands.is_empty() {
         let text =
             format!("\nTo restore the full size of the cluster, run:\n  {}", commands.join("\n  "));
         match arguments.output {
-            Output::Text => ui.line(&text),
-            Output::Json => ui.error(&text),
+            Output::Text => session.line(&text),
+            Output::Json => session.error(&text),
         }
     }
     Ok(outcome)
@@ -233,16 +241,16 @@ impl<'a> Run<'a> {
         ui.confirm_name(name, None, "confirm this plan")
     }
 
-    async fn act(&self, confirmed: Found, ui: &mut Ui) -> Result<Outcome, Failure> {
+    async fn act(&self, confirmed: Found, session: &mut Session) -> Result<Outcome, Failure> {
         let arguments = self.job.arguments;
         if let Some(group) = self.broken_group() {
             let number = group.begin().await?;
             let host = &group.found.successor_host;
-            ui.error(&format!(
+            session.error(&format!(
                 "starting a new control group on {host}. If this command is interrupted, run it again"
             ));
             group.await_agents(number, arguments.timeout).await?;
-            ui.error("the control group is recovered");
+            session.error("the control group is recovered");
         }
         // The evidence may have changed at the prompt, or with the new control group.
         let is_current = self.broken_group().is_none()
@@ -250,10 +258,10 @@ impl<'a> Run<'a> {
         let shown = confirmed.plan.clone();
         let mut found = if is_current { confirmed } else { self.find_again(&shown).await? };
         if found.evidence.in_progress != 0 {
-            return self.job.resume(&mut found.agent, found.evidence.in_progress, ui).await;
+            return self.job.resume(&mut found.agent, found.evidence.in_progress, session).await;
         }
         if found.plan.serves() {
-            ui.error("the cluster has a quorum, so no node was stopped");
+            session.error("the cluster has a quorum, so no node was stopped");
             return Ok(Outcome::Done);
         }
         let limit = self.limit(&found, &shown).map_err(|reason| {
@@ -266,7 +274,7 @@ impl<'a> Run<'a> {
                 format!("{done}: {reason}. Run the same command again to see the current plan"),
             )
         })?;
-        self.job.start(&mut found.agent, found.evidence.host, limit, ui).await
+        self.job.start(&mut found.agent, found.evidence.host, limit, session).await
     }
 
     /// Collects the evidence again. After a change of the control group, waits for it to settle.

@@ -58,7 +58,7 @@ pub(super) struct Screen {
     stops: SignalFd,
 }
 
-/// The state that the panic hook shares with the session.
+/// The state that the panic hook shares with the screen.
 #[derive(Debug, Default)]
 struct Modes {
     /// Whether raw mode and the alternate screen are on.
@@ -188,7 +188,7 @@ fn is_in_background() -> bool {
     tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground != getpgrp())
 }
 
-/// Reads keys on a thread that exits with the session or the process. Crossterm blocks while it
+/// Reads keys on a thread that exits with the screen or the process. Crossterm blocks while it
 /// waits, and does not return from a terminal that has hung up.
 fn read_events() -> io::Result<mpsc::Receiver<Event>> {
     let (sender, events) = mpsc::channel(EVENTS_MAX);

@@ -6,7 +6,6 @@ use agent::UserList;
 use clap::Args;
 use ops::{
     certificates, connect,
-    environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
     reporter::{Output, Reporter},
 };
@@ -21,7 +20,7 @@ use super::{change::Change, credentials::Credentials, list};
 use crate::{
     edit_spec::{self, Base, EditArgs},
     generation,
-    ui::{Ui, confirm},
+    ui::{Session, confirm},
 };
 
 #[derive(Debug, Args)]
@@ -59,19 +58,16 @@ fn prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err(all) } else { Ok(text.to_owned()) }
 }
 
-pub(super) async fn run(
-    add: &Add,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(super) async fn run(add: &Add, session: &mut Session) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let how = &add.how;
-    let base = &edit_spec::base(how, ui).await?;
+    let base = &edit_spec::base(how, session).await?;
     let name = generation::current(&base.before.spec.accounts, &add.name);
     if name != add.name {
-        ui.note(&format!("{} was rotated, and its user is now {name}", add.name));
+        session.note(&format!("{} was rotated, and its user is now {name}", add.name));
     }
     let change = Change { base, after: &edited(add, name, base)?, how, environment };
-    Box::pin(create(&change, name, add.install_dir.clone(), add.reset_password, ui)).await
+    Box::pin(create(&change, name, add.install_dir.clone(), add.reset_password, session)).await
 }
 
 /// Writes the credentials of a user of the edited spec, and applies that spec.
@@ -80,21 +76,21 @@ pub(super) async fn create(
     name: &str,
     install_dir: Option<PathBuf>,
     reset_password: bool,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let Change { base, after, how, environment } = *change;
     let has_password = has_generated_password(name, reset_password, &after.spec)?;
     let credentials = Credentials::find(&after.spec, name, how, environment)?;
     let install_dir = install_dir.unwrap_or_else(|| credentials.install_dir());
     if let Some(text) = host::password_warning(&credentials.password_file()) {
-        ui.warning(&format!("{text}\nIf that is unintended, correct the file and run: etcd-manager user add {name} --reset-password"));
+        session.warning(&format!("{text}\nIf that is unintended, correct the file and run: etcd-manager user add {name} --reset-password"));
     }
     if how.no_apply {
         credentials.check(&[])?;
-        base.save(after, how, ui)?;
+        base.save(after, how, session)?;
         credentials.write(&install_dir)?;
-        credentials.describe(&install_dir, how.request.output, ui);
-        ui.error(&format!("To create the user, run `etcd-manager user add {name}`"));
+        credentials.describe(&install_dir, how.request.output, session);
+        session.error(&format!("To create the user, run `etcd-manager user add {name}`"));
         return Ok(Outcome::Done);
     }
     let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
@@ -102,7 +98,7 @@ pub(super) async fn create(
     check_unused(name, &base.before.spec, &after.spec, &existing)?;
     let (issued, revoked) = certificates::recorded(&mut agent).await.unwrap_or_default();
     credentials.check(&revoked)?;
-    credentials.warn_of_second_certificate(&issued, &revoked, ui);
+    credentials.warn_of_second_certificate(&issued, &revoked, session);
     let exists = existing.users.iter().any(|user| user.name == name && user.exists);
     let had_password = credentials.has_password();
     if has_password && exists && !reset_password && !had_password {
@@ -115,25 +111,25 @@ pub(super) async fn create(
     let before = credentials.written().filter(|_| reset_password);
     if reset_password && exists && existing.enabled {
         let applied = connect::applied_spec(&mut agent, "").await?.unwrap_or_default();
-        ui.error(&reset_notice(name, before.is_some()));
-        if !how.dry_run && confirm::needs_consent(&applied, ui) {
-            confirm::require("Reset the password?", ui)?;
+        session.error(&reset_notice(name, before.is_some()));
+        if !how.dry_run && confirm::needs_consent(&applied, session) {
+            confirm::require("Reset the password?", session)?;
         }
     }
     if how.dry_run {
-        let outcome = change.dry_run(ui).await?;
+        let outcome = change.dry_run(session).await?;
         if has_password && !exists {
-            ui.error(&format!("Without --dry-run, this command first creates {name}, and then also grants its roles"));
+            session.error(&format!("Without --dry-run, this command first creates {name}, and then also grants its roles"));
         }
         return Ok(outcome);
     }
-    change.review(ui).await?;
+    change.review(session).await?;
     if let Some(password) = credentials.write(&install_dir)? {
         let user = name.to_owned();
         agent.set_password(SetPasswordRequest { user, password, replace: reset_password }).await?;
     }
     if reset_password {
-        ui.error(&if had_password {
+        session.error(&if had_password {
             format!("{name} has the password from its existing file; no new one was generated")
         } else {
             format!("{name} has a new password; clients with the old one are now rejected")
@@ -141,14 +137,14 @@ pub(super) async fn create(
     }
     // A new password is no change of the spec.
     if !reset_password || how.request.output == Output::Json || !base.diff(after, how).is_empty() {
-        base.save(after, how, ui)?;
+        base.save(after, how, session)?;
     }
-    let outcome = change.apply(ui).await?;
+    let outcome = change.apply(session).await?;
     if before.is_none() || before != credentials.written() || how.request.output == Output::Json {
-        credentials.describe(&install_dir, how.request.output, ui);
+        credentials.describe(&install_dir, how.request.output, session);
     }
     if !after.spec.accounts.enabled.unwrap_or(existing.enabled) {
-        ui.error(list::NOT_ENFORCED);
+        session.error(list::NOT_ENFORCED);
     }
     Ok(outcome)
 }

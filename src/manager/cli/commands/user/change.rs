@@ -16,7 +16,7 @@ use spec::Loaded;
 
 use crate::{
     edit_spec::{self, Base, EditArgs},
-    ui::{Ui, confirm, text::invocation_for},
+    ui::{Session, Ui, confirm, text::invocation_for},
 };
 
 /// While a member is down, an apply ends only at its time limit, and interrupting it would suspend
@@ -33,11 +33,11 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
-    pub(super) async fn dry_run(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
+    pub(super) async fn dry_run(&self, session: &mut Session) -> Result<Outcome, Failure> {
         let (no_ssh, request) = (SshOptions::default(), &self.how.request);
         let setup = Setup::new(&self.after.spec, &no_ssh, &request.agent_options, request.output);
         let diff = self.base.diff(self.after, self.how);
-        Box::pin(edit_spec::dry_run(&diff, self.after, setup, self.environment, ui)).await
+        Box::pin(edit_spec::dry_run(&diff, self.after, setup, session)).await
     }
 
     /// Fails if the planner refuses the edit, or the operator declines it.
@@ -54,7 +54,7 @@ impl Change<'_> {
             if plan.refused {
                 return Err(Failure::new(
                     REFUSED,
-                    format!("{}\nnothing was written", plan.text_for(ui)),
+                    format!("{}\nnothing was written", plan.text_for(ui.is_verbose())),
                 ));
             }
             confirm::before_edit(self.after, options, ui).await?;
@@ -63,60 +63,54 @@ impl Change<'_> {
     }
 
     /// Succeeds once the users match the spec, even if a member that is down keeps the apply from converging.
-    pub(super) async fn apply(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
+    pub(super) async fn apply(&self, session: &mut Session) -> Result<Outcome, Failure> {
         let request = &self.how.request;
         let is_degraded = self.plan().await?.view().only_awaits_nodes();
         let timeout = request.timeout.or_else(|| is_degraded.then_some(DEGRADED_TIMEOUT));
-        ui.withhold_failure();
-        let applying = self.base.apply(self.after.clone(), self.how, timeout, self.environment, ui);
+        session.withhold_failure();
+        let applying = self.base.apply(self.after.clone(), self.how, timeout, session);
         let (mut ended, is_in_file) = Box::pin(applying).await?;
         let code = |ended: &Result<Outcome, Failure>| ended.as_ref().ok().map(|it| it.code());
         let mut is_complete = code(&ended) == Some(OK) || self.is_complete().await.unwrap_or(false);
         if !is_complete && timeout != request.timeout && code(&ended) == Some(FAILED) {
-            ui.withhold_failure();
-            ended = Box::pin(self.retry(ui)).await;
+            session.withhold_failure();
+            ended = Box::pin(self.retry(session)).await;
             is_complete = self.is_complete().await.unwrap_or(false);
         }
         let has_converged = code(&ended) == Some(OK);
         if !has_converged && is_complete {
-            ui.replace_failure("the users and roles match the spec", request.output);
-            Box::pin(self.record_certificates(ui)).await;
+            session.replace_failure("the users and roles match the spec", request.output);
+            Box::pin(self.record_certificates(session)).await;
             let invocation = invocation_for(&request.spec.file, &request.agent_options);
             let status = invocation.complete(&vec!["status".to_owned()].into());
-            ui.error(&format!("A member needs attention. For details, run:\n  {status}"));
+            session.error(&format!("A member needs attention. For details, run:\n  {status}"));
             return Ok(Outcome::Done);
         }
-        ui.release_failure(request.output);
+        session.release_failure(request.output);
         if is_in_file && !has_converged {
             let file = request.spec.file.display();
-            ui.error(&format!("{file} still contains this edit. `etcd-manager plan` shows any remaining steps, and the same command runs them"));
+            session.error(&format!("{file} still contains this edit. `etcd-manager plan` shows any remaining steps, and the same command runs them"));
         }
         ended
     }
 
-    async fn retry(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
+    async fn retry(&self, session: &mut Session) -> Result<Outcome, Failure> {
         let Self { after, how, environment, .. } = *self;
         let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
         let applied = connect::applied_spec(&mut agent, "").await?;
         let recorded = applied.filter(|it| it.text == after.text);
         let recorded = recorded.map(|it| Base::applied(after.clone(), it.revision));
         let base = recorded.as_ref().unwrap_or(self.base);
-        Box::pin(base.apply(after.clone(), how, Some(RETRY_TIMEOUT), environment, ui)).await?.0
+        Box::pin(base.apply(after.clone(), how, Some(RETRY_TIMEOUT), session)).await?.0
     }
 
     /// An apply does this only if it converges. Other workstations can revoke only recorded certificates.
-    async fn record_certificates(&self, ui: &mut Ui) {
+    async fn record_certificates(&self, session: &mut Session) {
         let (spec, environment) = (&self.after.spec, self.environment);
         if let Some(mut agent) = connect::find_agent(spec, &self.how.request.agent_options).await {
-            Box::pin(certificates::register(
-                &mut agent,
-                &spec.source,
-                Contact::Changing,
-                environment,
-                ui,
-            ))
-            .await;
-            Box::pin(ca_archive::send::update(&mut agent, spec, environment, ui)).await;
+            Box::pin(certificates::register(&mut agent, &spec.source, Contact::Changing, session))
+                .await;
+            Box::pin(ca_archive::send::update(&mut agent, spec, session)).await;
         }
     }
 

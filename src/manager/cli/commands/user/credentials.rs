@@ -27,7 +27,7 @@ use crate::{
     },
     edit_spec::EditArgs,
     generation,
-    ui::Ui,
+    ui::{Session, Ui},
     variables::{self, PASSWORD_FILE, REMOVED_FILE, TLS_VARIABLES, VARIABLES_FILE},
 };
 
@@ -306,11 +306,11 @@ impl<'a> Credentials<'a> {
         &self,
         agent: &mut AgentClient<Channel>,
         output: Output,
-        ui: &mut Ui,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let (name, Some(pki)) = (self.name, &self.pki) else { return self.discard() };
         if self.spec.renewal.is_none() {
-            ui.warning(&format!("no certificate of {name} was revoked: that requires `renew = true` under [tls]. Its certificates stay valid until they expire, also for a new user of that name"));
+            session.warning(&format!("no certificate of {name} was revoked: that requires `renew = true` under [tls]. Its certificates stay valid until they expire, also for a new user of that name"));
             if self.certificate().is_some() {
                 disk::replace(&*self.environment.disk, &self.dir.join(REMOVED_FILE), b"")?;
             }
@@ -329,32 +329,32 @@ impl<'a> Credentials<'a> {
             return self.discard();
         }
         if issued.iter().any(|it| it.role != HolderRole::Client) || personal.is_some() {
-            ui.warning(&format!("{name} can no longer use `ctl`, but keeps a certificate for the agents. `etcd-manager pki revoke {name}` revokes it. If it is your own, `etcd-manager user add {name} --role root` restores `ctl`"));
+            session.warning(&format!("{name} can no longer use `ctl`, but keeps a certificate for the agents. `etcd-manager pki revoke {name}` revokes it. If it is your own, `etcd-manager user add {name} --role root` restores `ctl`"));
             return self.discard();
         }
         let mut serials = Vec::from_iter(issued.into_iter().map(|it| it.serial));
         if local.is_some() && pki.dir.join(AUTHORITY).exists() {
-            serials = revoke::revoke(pki, name, self.environment, ui).await?.0;
+            serials = revoke::revoke(pki, name, session).await?.0;
         } else {
             let (revoke, holder) = (serials.clone(), name.to_owned());
             agent
                 .certificates(CertificatesRequest { revoke, holder, ..Default::default() })
                 .await?;
-            if !ui.is_step {
-                ui.note(&format!(
+            if !session.is_step {
+                session.note(&format!(
                     "this revokes only the certificates of {name} that the cluster has recorded"
                 ));
             }
         }
         for serial in serials {
-            ui.line(&match output {
+            session.line(&match output {
                 Output::Text => revoke::line(name, &serial),
                 Output::Json => {
                     json!({ "kind": "revoked", "user": name, "serial": serial }).to_string()
                 }
             });
         }
-        Box::pin(records::update_stored_ca(pki, self.environment, ui)).await;
+        Box::pin(records::update_stored_ca(pki, session)).await;
         self.discard()
     }
 

@@ -3,7 +3,6 @@
 use clap::Args;
 use ops::{
     connect,
-    environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED, USAGE},
     reporter::Reporter,
 };
@@ -17,7 +16,7 @@ use crate::{
     edit_spec::{self, Base, EditArgs},
     generation::{self, is_managers},
     restarts::close_connections,
-    ui::Ui,
+    ui::Session,
 };
 
 #[derive(Debug, Args)]
@@ -28,13 +27,9 @@ pub(super) struct Remove {
     how: EditArgs,
 }
 
-pub(super) async fn run(
-    remove: &Remove,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(super) async fn run(remove: &Remove, session: &mut Session) -> Result<Outcome, Failure> {
     let Remove { name, how } = remove;
-    let base = edit_spec::base(how, ui).await?;
+    let base = edit_spec::base(how, session).await?;
     let spec = &base.before.spec;
     if is_managers(spec, name) {
         return Err(Failure::new(
@@ -45,18 +40,18 @@ pub(super) async fn run(
     for other in
         generation::declared(&spec.accounts, name).into_iter().filter(|it| *it != name.as_str())
     {
-        ui.note(&format!("the same application keeps its access as user {other}"));
+        session.note(&format!("the same application keeps its access as user {other}"));
     }
     // An earlier run may have stopped after the edit.
     if !spec.accounts.users.contains_key(name)
-        && !Credentials::find(spec, name, how, environment)?.were_written()
+        && !Credentials::find(spec, name, how, &session.environment)?.were_written()
     {
         let text = format!(
             "the spec has no user {name:?}; see `etcd-manager user list`. `etcd-manager apply` completes an earlier removal, and `etcd-manager ctl user delete` deletes an undeclared user"
         );
         return Err(Failure::new(USAGE, text));
     }
-    Box::pin(delete(name, &base, how, environment, ui)).await
+    Box::pin(delete(name, &base, how, session)).await
 }
 
 /// Removes the user from the spec and from etcd, and then revokes its certificates and closes its connections.
@@ -64,21 +59,21 @@ pub(super) async fn delete(
     name: &str,
     base: &Base,
     how: &EditArgs,
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (spec, after) = (&base.before.spec, &edited(name, &base.before)?);
     let change = Change { base, after, how, environment };
     let credentials = Credentials::find(spec, name, how, environment)?;
     if how.dry_run {
-        return change.dry_run(ui).await;
+        return change.dry_run(session).await;
     }
-    change.review(ui).await?;
-    base.save(after, how, ui)?;
+    change.review(session).await?;
+    base.save(after, how, session)?;
     if how.no_apply {
         return Ok(Outcome::Done);
     }
-    let outcome = change.apply(ui).await?;
+    let outcome = change.apply(session).await?;
     // The apply can also fail because of a node, after it has deleted the user.
     let mut agent = connect::require_agent(spec, &how.request.agent_options).await?;
     let remaining = list::fetch(&mut agent).await?;
@@ -90,15 +85,15 @@ pub(super) async fn delete(
                 "{text}: the manager needs it, or no applied spec has declared it"
             )));
         }
-        ui.error(&text);
+        session.error(&text);
         return Ok(outcome);
     }
-    Box::pin(credentials.revoke(&mut agent, how.request.output, ui)).await?;
+    Box::pin(credentials.revoke(&mut agent, how.request.output, session)).await?;
     if !remaining.enabled {
-        ui.error(list::NOT_ENFORCED);
+        session.error(list::NOT_ENFORCED);
     }
     if remaining.enabled || spec.renewal.is_some() {
-        Box::pin(close_connections(&mut agent, spec, name, how.request.output, ui)).await?;
+        Box::pin(close_connections(&mut agent, spec, name, how.request.output, session)).await?;
     }
     Ok(outcome)
 }

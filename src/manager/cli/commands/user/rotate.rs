@@ -8,7 +8,6 @@ use base::certificates::{HolderRole, IssuedCertificate};
 use clap::Args;
 use ops::{
     certificates, connect,
-    environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED, USAGE},
     reporter::Reporter,
 };
@@ -18,7 +17,7 @@ use super::{add, change::Change, credentials::Credentials, list, remove};
 use crate::{
     edit_spec::{self, Base, EditArgs},
     generation,
-    ui::{Ui, text::invocation_for},
+    ui::{Session, text::invocation_for},
 };
 
 #[derive(Debug, Args)]
@@ -76,13 +75,9 @@ impl Found {
     }
 }
 
-pub(super) async fn run(
-    rotate: &Rotate,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+pub(super) async fn run(rotate: &Rotate, session: &mut Session) -> Result<Outcome, Failure> {
     let Rotate { name, how, .. } = rotate;
-    let base = edit_spec::base(how, ui).await?;
+    let base = edit_spec::base(how, session).await?;
     let spec = &base.before.spec;
     let declared = generation::declared(&spec.accounts, name);
     let Some(&newest) = declared.last() else {
@@ -99,7 +94,7 @@ pub(super) async fn run(
             return Err(Failure::new(REFUSED, text));
         }
         if found.certificates.iter().any(|it| it.holder == user && it.role != HolderRole::Client)
-            || Credentials::find(spec, user, how, environment)?.are_personal()
+            || Credentials::find(spec, user, how, &session.environment)?.are_personal()
         {
             let text = format!(
                 "cannot rotate {user}: its certificate is a person's, for the agents\nTo renew or revoke it, see docs/handbook/certificates.md"
@@ -108,10 +103,10 @@ pub(super) async fn run(
         }
     }
     if !rotate.retire_old {
-        return Box::pin(start(rotate, &base, (declared[0], newest), environment, ui)).await;
+        return Box::pin(start(rotate, &base, (declared[0], newest), session)).await;
     }
     if old.is_empty() {
-        ui.error(&format!("nothing to retire: {newest} is the application's only user"));
+        session.error(&format!("nothing to retire: {newest} is the application's only user"));
     } else if !how.no_apply && !found.has_user(newest, &spec.accounts.users[newest].roles) {
         let text = format!(
             "nothing was retired: the new user {newest} or its roles are missing in etcd\nCreate it with: etcd-manager user add {newest}"
@@ -119,15 +114,16 @@ pub(super) async fn run(
         return Err(Failure::new(REFUSED, text));
     }
     for (at, user) in old.into_iter().enumerate() {
-        ui.error(&format!("Once {user} is retired, clients that have not switched to {newest} lose access; this command cannot detect them."));
-        let later = if at > 0 { Some(Box::pin(edit_spec::base(how, ui)).await?) } else { None };
+        session.error(&format!("Once {user} is retired, clients that have not switched to {newest} lose access; this command cannot detect them."));
+        let later =
+            if at > 0 { Some(Box::pin(edit_spec::base(how, session)).await?) } else { None };
         let base = later.as_ref().unwrap_or(&base);
-        let outcome = Box::pin(remove::delete(user, base, how, environment, ui)).await?;
+        let outcome = Box::pin(remove::delete(user, base, how, session)).await?;
         if outcome.code() != OK {
             return Ok(outcome);
         }
         if how.no_apply {
-            ui.error("After the apply, repeat this command without --no-apply to revoke the old certificates");
+            session.error("After the apply, repeat this command without --no-apply to revoke the old certificates");
         }
     }
     Ok(Outcome::Done)
@@ -138,9 +134,9 @@ async fn start(
     rotate: &Rotate,
     base: &Base,
     (old, newest): (&str, &str),
-    environment: &Environment,
-    ui: &mut Ui,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
+    let environment = &*session.environment();
     let (how, before) = (&rotate.how, &base.before);
     let accounts = &before.spec.accounts;
     let (new, after) = if old == newest {
@@ -154,7 +150,7 @@ async fn start(
         let after = edit::copy_user(before, &new, user, accounts).map_err(edit_spec::failure)?;
         (new, after)
     } else {
-        ui.error(&format!("continuing the rotation from {old} to {newest}"));
+        session.error(&format!("continuing the rotation from {old} to {newest}"));
         (newest.to_owned(), before.clone())
     };
     let mut last = Credentials::find(&after.spec, &new, how, environment)?;
@@ -163,11 +159,11 @@ async fn start(
     }
     let install_dir = rotate.install_dir.clone().unwrap_or_else(|| last.install_dir());
     let change = Change { base, after: &after, how, environment };
-    let outcome = Box::pin(add::create(&change, &new, Some(install_dir), false, ui)).await?;
-    if outcome.code() == OK && !how.dry_run && !how.no_apply && !ui.is_step {
+    let outcome = Box::pin(add::create(&change, &new, Some(install_dir), false, session)).await?;
+    if outcome.code() == OK && !how.dry_run && !how.no_apply && !session.is_step {
         let command = ["user", "rotate", generation::application(old), "--retire-old"];
         let invocation = invocation_for(&how.request.spec.file, &how.request.agent_options);
-        ui.error(&format!(
+        session.error(&format!(
             "\nThe new user is {new}, and {old} keeps its access. Replace the files on every client, update any user name and password in its configuration, and reload or restart it. Then run:\n  {}",
             invocation.complete(&command.map(str::to_owned).to_vec().into())
         ));

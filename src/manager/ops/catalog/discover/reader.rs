@@ -10,8 +10,7 @@ use spec::{ClusterSpec, StoreUrl};
 
 use super::{BackupSource, is_workstation};
 use crate::{
-    environment::Environment, outcome::Failure, provision::workstation::copies_of,
-    reporter::Reporter,
+    environment::Environment, outcome::Failure, provision::workstation::copies_of, session::Session,
 };
 
 /// Lists locations using the credentials and keys from the command line, or else from the spec.
@@ -70,7 +69,7 @@ impl<'a> Reader<'a> {
     pub(super) fn object_store(
         &self,
         url: &StoreUrl,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Vec<ListedLocation>, Failure> {
         let disk = &self.environment.disk;
         let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
@@ -82,7 +81,7 @@ impl<'a> Reader<'a> {
             self.list(all, &mut warnings)
         });
         warnings.dedup();
-        warnings.iter().for_each(|warning| reporter.warning(&format!("{url}: {warning}")));
+        warnings.iter().for_each(|warning| session.warning(&format!("{url}: {warning}")));
         let mut found = found.map_err(|error| to_failure(error.to_string()))?;
         found.retain(|it| !it.inventory.backups.is_empty());
         Ok(found)

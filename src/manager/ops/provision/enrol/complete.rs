@@ -25,7 +25,7 @@ use crate::{
     host_files::HostFiles,
     outcome::{Failure, NO_AGENT, REFUSED},
     provision::pending_rebuild::PendingRebuild,
-    reporter::Reporter,
+    session::Session,
 };
 
 /// Timeout for reaching a host that has an open token.
@@ -85,31 +85,29 @@ struct Enroller<'a> {
 pub async fn complete(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
-    attend_hosts(spec, agent_options, environment, reporter, |_| true).await
+    attend_hosts(spec, agent_options, session, |_| true).await
 }
 
 /// Fails like [`complete`] if a host has not joined, but enrols none.
 pub(crate) async fn check_joined(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let is_absent = |port: &Port| !matches!(port, Port::Waiting(_) | Port::Enrolled(_));
-    attend_hosts(spec, agent_options, environment, reporter, is_absent).await
+    attend_hosts(spec, agent_options, session, is_absent).await
 }
 
 /// Probes each host that has had a token, and handles those whose port is selected.
 async fn attend_hosts(
     spec: &ClusterSpec,
     agent_options: &AgentOptions,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
     is_selected: fn(&Port) -> bool,
 ) -> Result<(), Failure> {
+    let environment = &*session.environment();
     let Some(ledger) = Ledger::find(spec)? else { return Ok(()) };
     let mut records = Vec::new();
     for host in spec.nodes.iter().map(|node| node.host.as_str()).collect::<BTreeSet<_>>() {
@@ -141,7 +139,7 @@ async fn attend_hosts(
     let mut failures = Vec::new();
     for result in join_all(attempts).await {
         match result {
-            Ok(note) => note.iter().for_each(|note| reporter.error(note)),
+            Ok(note) => note.iter().for_each(|note| session.error(note)),
             Err(failure) => failures.push(failure),
         }
     }

@@ -15,7 +15,7 @@ use crate::{
     environment::Environment,
     host_files::HostFiles,
     outcome::{Failure, REFUSED, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// The default validity of a token.
@@ -54,21 +54,16 @@ pub fn check_can_enrol(spec: &ClusterSpec) -> Result<(), Failure> {
 
 /// Provides a token file for a host that is being added, and prints how to use it. Does nothing
 /// unless this machine enrols the cluster's hosts.
-pub fn invite(
-    spec: &ClusterSpec,
-    host: &str,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
-) -> Result<(), Failure> {
+pub fn invite(spec: &ClusterSpec, host: &str, session: &mut Session) -> Result<(), Failure> {
     let Some(ledger) = Ledger::find(spec)?.filter(Ledger::is_in_use) else { return Ok(()) };
     let host = normal(host)?;
     // A former member may need `join --again`. Enrolment asks the host, and prints the right command.
-    let is_new = ledger.read(&*environment.disk, &host)?.is_none_or(|it| it.issuer.is_none());
-    if ensure_file(&ledger, spec, &host, environment)? && is_new {
+    let is_new =
+        ledger.read(&*session.environment.disk, &host)?.is_none_or(|it| it.issuer.is_none());
+    if ensure_file(&ledger, spec, &host, &session.environment)? && is_new {
         let file = shown(&ledger.token_file(&host));
         let join = join_over_ssh(spec, &host);
-        reporter
-            .error(&format!("created a join token for {host}. To use it:\n    {join} < {file}"));
+        session.error(&format!("created a join token for {host}. To use it:\n    {join} < {file}"));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use disk::Directory;
 use spec::agent_file::{self, AgentFile};
 use supervise::{NodeDir, dirs::make_private, discover, process::data_dir_owner};
 
-use crate::{connect::offline, environment::Environment, reporter::Reporter};
+use crate::{connect::offline, session::Session};
 
 /// The reason why the state of a host with another CA is not archived.
 #[derive(Debug, thiserror::Error)]
@@ -83,9 +83,9 @@ fn agent_dirs(file: &AgentFile, certificates: &Path) -> [PathBuf; 3] {
 pub(super) async fn archive(
     file: &AgentFile,
     certificates: &Path,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Obstacle> {
+    let environment = &*session.environment();
     let (disk, state_dir) = (&*environment.disk, &file.state_dir);
     let failed = |dir: &Path, cause| Obstacle::Archive { dir: dir.to_owned(), cause };
     make_private(disk, state_dir).map_err(|cause| failed(state_dir, cause))?;
@@ -112,7 +112,7 @@ pub(super) async fn archive(
         let label = dir.file_name().unwrap_or_default().to_string_lossy();
         let archived = Directory::find(&dir).and_then(|found| found.archive(disk, &label));
         if let Some(path) = archived.map_err(|cause| failed(&dir, cause))? {
-            reporter.line(&format!("archived {} as {}", dir.display(), path.display()));
+            session.line(&format!("archived {} as {}", dir.display(), path.display()));
         }
     }
     Ok(())

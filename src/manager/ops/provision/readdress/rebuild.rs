@@ -12,7 +12,8 @@ use wire::agentpb::{EvidenceRequest, RecoverRequest, agent_client::AgentClient};
 use crate::{
     connect::{self, HeldSpec, options::AgentOptions},
     outcome::{Failure, NO_AGENT, OK, Outcome, REFUSED},
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 /// The time limit for the agents to restart, elect a leader and commit the spec.
@@ -57,7 +58,7 @@ pub(super) async fn recover(
     agent: &mut AgentClient<Channel>,
     change: &AddressChange,
     timeout: Duration,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let mut previews = 0;
     let follow = loop {
@@ -89,9 +90,9 @@ pub(super) async fn recover(
     let request = RecoverRequest { max_loss, timeout_ms, follow, ..RecoverRequest::default() };
     let lines = agent.recover(request).await?.into_inner();
     let interrupted = "interrupted; the recovery continues. Run the same command to follow it";
-    let outcome = reporter.follow_with_message(interrupted, lines, Output::Text).await?;
+    let outcome = session.follow_with_message(interrupted, lines, Output::Text).await?;
     if outcome.code() != OK {
-        reporter.error(
+        session.error(
             "The agents have moved. To resume, fix the cause and run the same command again",
         );
     }

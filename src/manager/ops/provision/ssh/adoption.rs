@@ -35,7 +35,8 @@ use crate::{
         enrol::tokens::{PKI_DIR, shown},
         workstation::copies_of,
     },
-    reporter::{Output, Reporter},
+    reporter::Output,
+    session::Session,
 };
 
 /// The `[cluster] dir` of a generated spec that is stored under `/etc` or on a workstation.
@@ -73,14 +74,11 @@ fn refused(host: &str, reason: &str) -> Failure {
 
 impl Adoption<'_> {
     /// Does nothing without `--ssh`.
-    pub async fn prepare(
-        &self,
-        environment: &Environment,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Prepared, Failure> {
+    pub async fn prepare(&self, session: &mut Session) -> Result<Prepared, Failure> {
+        let environment = &*session.environment();
         let Some(user) = &self.options.ssh else { return Ok(Prepared::default()) };
         let shell =
-            Shell { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
+            Shell { user: user.clone(), host: String::new(), may_prompt: session.can_ask() };
         let members =
             self.discover(shell.clone(), &read_programs(self.options, environment)?).await?;
         let spec = match self.existing_spec()?.filter(|spec| spec.renewal.is_some()) {
@@ -90,13 +88,13 @@ impl Adoption<'_> {
         let setup = Setup::new(&spec, self.options, self.agent_options, self.output);
         let files = &self.files(&members)?;
         let setup = Setup { files, is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
-        let prepared = Box::pin(prepare(setup, environment, reporter)).await?;
+        let prepared = Box::pin(prepare(setup, session)).await?;
         if let Some((host, _)) =
             members.first().filter(|_| prepared.has("enrol") && !self.is_dry_run)
         {
             let shell = Shell { host: host.clone(), ..shell };
             if let Err(cause) = Box::pin(self.keep_password(&spec, &shell, environment)).await {
-                reporter.warning(&format!(
+                session.warning(&format!(
                     "cannot keep a copy of the manager's password file: {}",
                     cause.text
                 ));
@@ -124,7 +122,7 @@ impl Adoption<'_> {
         &self,
         spec: &ClusterSpec,
         hosts: &BTreeSet<&str>,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let Some(user) = &self.options.ssh else { return Ok(()) };
         let agents = Agents::new(spec, self.agent_options)?;
@@ -135,10 +133,10 @@ impl Adoption<'_> {
                 ))
             };
             let shell =
-                Shell { user: user.clone(), host: host.to_owned(), may_prompt: reporter.can_ask() };
+                Shell { user: user.clone(), host: host.to_owned(), may_prompt: session.can_ask() };
             install::restart(&shell).await.map_err(|error| failed(error.to_string()))?;
             agents.wait(host, true, AFTER_MAX).await.map_err(failed)?;
-            note(reporter, self.output, &format!("{host}: restarted the agent"));
+            note(session, self.output, &format!("{host}: restarted the agent"));
         }
         Ok(())
     }

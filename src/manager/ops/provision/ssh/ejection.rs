@@ -32,7 +32,7 @@ use crate::{
         },
         enrol::tokens::PKI_DIR,
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,9 +71,9 @@ impl Ejection<'_> {
         agent: &mut AgentClient<Channel>,
         applied: &Loaded,
         plan: Plan,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
-        let mut hosts = Box::pin(self.connect(plan, reporter.can_ask())).await?;
+        let mut hosts = Box::pin(self.connect(plan, session.can_ask())).await?;
         let states = hosts.ask_all(&Action::Check).await.map_err(|it| refused(&it.text))?;
         let is_new = states.iter().all(|it| it.phase == Phase::Managed);
         let report = connect::status(agent).await?;
@@ -81,12 +81,12 @@ impl Ejection<'_> {
             check_ready(&report)?;
         }
         hosts.plan.check_members(&report)?;
-        if !self.approve(&hosts.plan, &states, reporter)? {
+        if !self.approve(&hosts.plan, &states, session)? {
             return Ok(());
         }
         let steps = async {
             if is_new {
-                back_up(agent, &applied.spec, reporter).await?;
+                back_up(agent, &applied.spec, session).await?;
             }
             hosts.ask_all(&Action::Stage).await?;
             // The restarts depend on these checks, so they must work before anything is final.
@@ -97,22 +97,18 @@ impl Ejection<'_> {
             let pause = PauseRequest { reason: "eject".to_owned(), ..PauseRequest::default() };
             finish(agent.pause(pause).await?.into_inner()).await?;
             hosts.ask_all(&Action::Install).await?;
-            reporter.line("installed the units; waiting for the agents to confirm them");
-            release(agent, applied, reporter).await?;
-            self.restart_all(&mut hosts, reporter).await
+            session.line("installed the units; waiting for the agents to confirm them");
+            release(agent, applied, session).await?;
+            self.restart_all(&mut hosts, session).await
         };
         Box::pin(steps).await.map_err(|it| resumable(&it))
     }
 
     /// Finishes the ejection of a released cluster. `spec` only has to name one of its hosts.
-    pub async fn resume(
-        &self,
-        spec: &ClusterSpec,
-        reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
+    pub async fn resume(&self, spec: &ClusterSpec, session: &mut Session) -> Result<(), Failure> {
         let (file, mut stored) = (record(&spec.name).display().to_string(), None);
         for node in &spec.nodes {
-            let shell = self.shell(&node.host, reporter.can_ask());
+            let shell = self.shell(&node.host, session.can_ask());
             let text = shell.run(r#"[ ! -e "$1" ] || cat "$1""#, &[&file], &[], SCRIPT_MAX).await;
             let text = text.map_err(|error| Failure::failed(format!("{}: {error}", node.host)))?;
             stored = serde_json::from_str::<Plan>(&text).ok();
@@ -123,15 +119,15 @@ impl Ejection<'_> {
         let unmanaged =
             || refused("the agents manage no cluster, and there is no ejection to resume");
         let mut hosts =
-            Box::pin(self.connect(stored.ok_or_else(unmanaged)?, reporter.can_ask())).await?;
+            Box::pin(self.connect(stored.ok_or_else(unmanaged)?, session.can_ask())).await?;
         let states = hosts.ask_all(&Action::Observe).await?;
         if states.iter().any(|it| it.phase == Phase::Managed) {
             return Err(unmanaged());
         }
-        if !self.approve(&hosts.plan, &states, reporter)? {
+        if !self.approve(&hosts.plan, &states, session)? {
             return Ok(());
         }
-        Box::pin(self.restart_all(&mut hosts, reporter)).await.map_err(|it| resumable(&it))
+        Box::pin(self.restart_all(&mut hosts, session)).await.map_err(|it| resumable(&it))
     }
 
     fn shell(&self, host: &str, may_prompt: bool) -> Shell {
@@ -160,29 +156,25 @@ impl Ejection<'_> {
         &self,
         plan: &Plan,
         states: &[MemberState],
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<bool, Failure> {
         for MemberState { name, host, unit, phase, .. } in states {
             let verb = if *phase == Phase::Plain { "already runs" } else { "will be restarted" };
-            reporter.line(&format!("{host}: {name} {verb} under {unit}"));
+            session.line(&format!("{host}: {name} {verb} under {unit}"));
         }
         if states.iter().all(|it| it.phase == Phase::Managed) {
-            reporter.line(ENDS);
+            session.line(ENDS);
         }
         if plan.members.len() < 3 && states.iter().any(|it| it.phase != Phase::Plain) {
-            reporter.warning("with fewer than three voters, each restart interrupts the cluster");
+            session.warning("with fewer than three voters, each restart interrupts the cluster");
         }
         if !self.is_dry_run {
-            reporter.confirm_name(&plan.cluster, self.confirm, "eject it")?;
+            session.confirm_name(&plan.cluster, self.confirm, "eject it")?;
         }
         Ok(!self.is_dry_run)
     }
 
-    async fn restart_all(
-        &self,
-        hosts: &mut Hosts,
-        reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
+    async fn restart_all(&self, hosts: &mut Hosts, session: &mut Session) -> Result<(), Failure> {
         let (mut started, mut since) = (BTreeSet::new(), Instant::now());
         let states = loop {
             let states = hosts.ask_all(&Action::Observe).await?;
@@ -190,7 +182,7 @@ impl Ejection<'_> {
                 Next::Done => break states,
                 Next::Restart(at) => {
                     let MemberState { name, host, unit, .. } = &states[at];
-                    reporter.line(&format!("{host}: restarting {name} under {unit}"));
+                    session.line(&format!("{host}: restarting {name} under {unit}"));
                     hosts.ask(host, &Action::Restart(name.clone())).await?;
                     started.insert(at);
                     since = Instant::now();
@@ -202,15 +194,15 @@ impl Ejection<'_> {
             }
         };
         let cluster = &hosts.plan.cluster;
-        reporter.line(&format!(
+        session.line(&format!(
             "Cluster {cluster} is healthy and runs without etcd-manager. Its settings are in {} on each host.",
             directory(cluster).display()
         ));
         if let Some(expires) = states.iter().filter_map(|it| it.expires.as_ref()).min() {
-            reporter.line(&format!("Renew the members' certificates before {expires}."));
+            session.line(&format!("Renew the members' certificates before {expires}."));
         }
         let all = Vec::from_iter(hosts.plan.hosts().into_iter().map(spec::tls::bare)).join(" ");
-        reporter.line(&format!(
+        session.line(&format!(
             "Set up your own backups, then remove the agents:\n\n    etcd-manager uninstall {all} --ssh {}\n    etcd-manager context remove {cluster}",
             self.user
         ));
@@ -284,12 +276,12 @@ fn resumable(failure: &Failure) -> Failure {
 async fn back_up(
     agent: &mut AgentClient<Channel>,
     spec: &ClusterSpec,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let Some(backup) = &spec.backup else { return Ok(()) };
-    reporter.line("taking a last backup ...");
+    session.line("taking a last backup ...");
     let lines = agent.create_backup(CreateBackupRequest::default()).await?.into_inner();
-    reporter.line(&finish(lines).await?);
+    session.line(&finish(lines).await?);
     if !backup.verify {
         let id = connect::status(agent).await?.backup.and_then(|it| it.id).unwrap_or_default();
         finish(agent.verify_backup(VerifyBackupRequest { id }).await?.into_inner()).await?;
@@ -301,12 +293,12 @@ async fn back_up(
 pub async fn release(
     agent: &mut AgentClient<Channel>,
     applied: &Loaded,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     let request =
         AdoptRequest { release: true, text: applied.text.clone(), ..AdoptRequest::default() };
     finish(agent.adopt(request).await?.into_inner()).await?;
-    reporter.line("the agents have released the cluster");
+    session.line("the agents have released the cluster");
     Ok(())
 }
 

@@ -6,10 +6,8 @@ use spec::ClusterSpec;
 
 use super::{agents::Agents, decide::AgentState, inspect::Host, install, report::note, transfer};
 use crate::{
-    environment::Environment,
-    outcome::Failure,
-    provision::enrol,
-    reporter::{Output, Reporter},
+    environment::Environment, outcome::Failure, provision::enrol, reporter::Output,
+    session::Session,
 };
 
 /// How long to wait for health before an upgrade.
@@ -36,7 +34,7 @@ impl Execution<'_> {
     pub(super) async fn run(
         &self,
         hosts: &[Host<'_>],
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<(), Failure> {
         let stopped = |host: &Host<'_>, cause: String| {
             Failure::failed(format!(
@@ -49,14 +47,14 @@ impl Execution<'_> {
             let allowed = host.transfer.allow(&host.shell).await;
             allowed.map_err(|error| stopped(host, format!("cannot change agent.toml: {error}")))?;
             if !host.is_new() {
-                self.copy(host, reporter).await.map_err(|cause| stopped(host, cause))?;
+                self.copy(host, session).await.map_err(|cause| stopped(host, cause))?;
             }
         }
         for state in [AgentState::Stopped, AgentState::Running, AgentState::New] {
             for host in hosts.iter().filter(|host| host.state == Some(state)) {
                 let done = match state {
-                    AgentState::New => self.join(host, reporter).await,
-                    _ if host.work.restarts => self.restart(host, reporter).await,
+                    AgentState::New => self.join(host, session).await,
+                    _ if host.work.restarts => self.restart(host, session).await,
                     _ => Ok(()),
                 };
                 done.map_err(|cause| stopped(host, cause))?;
@@ -65,29 +63,29 @@ impl Execution<'_> {
         Ok(())
     }
 
-    async fn copy(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
+    async fn copy(&self, host: &Host<'_>, session: &mut Session) -> Result<(), String> {
         for (upload, replaced) in &host.transfer.copies {
             let copied =
                 transfer::copy(&host.shell, upload, replaced.as_deref(), self.spec.user.as_deref())
                     .await;
             let path = upload.path.display();
             copied.map_err(|error| format!("cannot copy {path}: {error}"))?;
-            note(reporter, self.output, &format!("{}: copied {path}", host.name()));
+            note(session, self.output, &format!("{}: copied {path}", host.name()));
         }
         Ok(())
     }
 
-    async fn install(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
+    async fn install(&self, host: &Host<'_>, session: &mut Session) -> Result<(), String> {
         let Some(programs) = host.programs.filter(|_| host.work.installs) else { return Ok(()) };
         let (name, dir) = (host.name(), &host.survey.dir);
         let installed = install::programs(&host.shell, dir, programs, !host.is_new()).await;
         installed.map_err(|error| format!("cannot install the programs: {error}"))?;
-        note(reporter, self.output, &format!("{name}: installed {} in {dir}", host.version));
+        note(session, self.output, &format!("{name}: installed {} in {dir}", host.version));
         Ok(())
     }
 
-    async fn join(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
-        self.install(host, reporter).await?;
+    async fn join(&self, host: &Host<'_>, session: &mut Session) -> Result<(), String> {
+        self.install(host, session).await?;
         let token =
             enrol::token_for(self.spec, host.name(), self.is_outside, self.files, self.environment);
         let token = token.map_err(|failure| failure.text)?.text();
@@ -95,13 +93,13 @@ impl Execution<'_> {
         let warnings = joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;
         // `join` warns only about an existing etcd service, which an adoption expects.
         for warning in warnings.iter().filter(|_| !self.is_adoption) {
-            reporter.warning(&format!("{}: {warning}", host.name()));
+            session.warning(&format!("{}: {warning}", host.name()));
         }
-        note(reporter, self.output, &format!("{}: started the agent", host.name()));
-        self.copy(host, reporter).await
+        note(session, self.output, &format!("{}: started the agent", host.name()));
+        self.copy(host, session).await
     }
 
-    async fn restart(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
+    async fn restart(&self, host: &Host<'_>, session: &mut Session) -> Result<(), String> {
         let (name, dir) = (host.name(), &host.survey.dir);
         let is_running = host.state == Some(AgentState::Running);
         // An earlier run has already replaced the programs of an unconfirmed host.
@@ -110,7 +108,7 @@ impl Execution<'_> {
                 format!("an upgrade needs a healthy cluster, but {obstacle}. See `etcd-manager status`. To apply the spec without upgrading, omit --ssh")
             })?;
         }
-        self.install(host, reporter).await?;
+        self.install(host, session).await?;
         let is_upgrade = host.work.installs || host.survey.is_unconfirmed;
         let started = match install::restart(&host.shell).await {
             Ok(()) => self.agents.wait(name, is_running, AFTER_MAX).await,
@@ -130,7 +128,7 @@ impl Execution<'_> {
             install::confirm(&host.shell, dir).await.map_err(|error| error.to_string())?;
         }
         let verb = if is_running { "restarted" } else { "started" };
-        note(reporter, self.output, &format!("{name}: {verb} the agent"));
+        note(session, self.output, &format!("{name}: {verb} the agent"));
         Ok(())
     }
 }

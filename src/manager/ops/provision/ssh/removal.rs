@@ -26,7 +26,7 @@ use crate::{
         uninstall::{HOW_TO_LEAVE, UninstallRequest, secrets::Secret},
         workstation::copies_of,
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 const KEPT: &str =
@@ -51,22 +51,18 @@ struct Checked {
 }
 
 impl Removal<'_> {
-    pub async fn run(
-        &self,
-        environment: &Environment,
-        reporter: &mut dyn Reporter,
-    ) -> Result<Outcome, Failure> {
-        let programs = read_programs(self.options, environment)?;
+    pub async fn run(&self, session: &mut Session) -> Result<Outcome, Failure> {
+        let programs = read_programs(self.options, &session.environment)?;
         let cluster = Box::pin(self.cluster()).await;
-        let secrets = Box::pin(self.secrets(cluster.is_some(), environment)).await;
+        let secrets = Box::pin(self.secrets(cluster.is_some(), &session.environment)).await;
         if secrets.is_none() {
-            reporter.warning("no spec was found, so any backup key and store credentials stay on the hosts. To delete them, pass --file");
+            session.warning("no spec was found, so any backup key and store credentials stay on the hosts. To delete them, pass --file");
         }
         let secrets = secrets.unwrap_or_default();
         let (mut hosts, mut problems) = (Vec::new(), String::new());
         for host in self.hosts {
             let (user, may_prompt) =
-                (self.options.ssh.clone().unwrap_or_default(), reporter.can_ask());
+                (self.options.ssh.clone().unwrap_or_default(), session.can_ask());
             let shell = Shell { user, host: tokens::normal(host)?, may_prompt };
             match Box::pin(check(&shell, &programs, cluster.as_ref(), &secrets)).await {
                 Ok(checked) => hosts.push((host, checked)),
@@ -74,7 +70,7 @@ impl Removal<'_> {
             }
         }
         let result = if problems.is_empty() {
-            self.execute(&mut hosts, reporter).await
+            self.execute(&mut hosts, session).await
         } else {
             Err(Failure::new(REFUSED, format!("{problems}no host was changed")))
         };
@@ -99,17 +95,17 @@ impl Removal<'_> {
     async fn execute(
         &self,
         hosts: &mut [(&String, Checked)],
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<Outcome, Failure> {
         for (host, Checked { steps, .. }) in &*hosts {
             let text = if steps.is_empty() { "nothing is installed" } else { &steps.join("\n  ") };
-            reporter.line(&format!("{host}:\n  {text}"));
+            session.line(&format!("{host}:\n  {text}"));
         }
-        reporter.line(KEPT);
+        session.line(KEPT);
         if self.is_dry_run || hosts.iter().all(|(_, checked)| checked.steps.is_empty()) {
             return Ok(Outcome::Done);
         }
-        if !reporter.assumes_yes() && !reporter.confirm("Uninstall?")? {
+        if !session.assumes_yes() && !session.confirm("Uninstall?")? {
             let command = repeated(&["--yes"]);
             let text =
                 format!("no host was changed. To uninstall without a prompt, run:\n  {command}");
@@ -122,7 +118,7 @@ impl Removal<'_> {
                     "{host}: {cause}\nStopped at this host. Fix the cause, then run the same command again to resume"
                 ))
             })?;
-            reporter.line(&format!("{host}: uninstalled"));
+            session.line(&format!("{host}: uninstalled"));
         }
         Ok(Outcome::Done)
     }

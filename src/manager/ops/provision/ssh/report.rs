@@ -4,7 +4,7 @@ use serde::Serialize;
 use spec::ClusterSpec;
 
 use super::{decide::AgentState, inspect::Host};
-use crate::reporter::{Output, Reporter};
+use crate::{reporter::Output, session::Session};
 
 /// The plan for one host. docs/hosts/ssh.md describes the JSON.
 #[derive(Debug, Serialize)]
@@ -69,12 +69,12 @@ pub(super) fn how_to_connect(spec: &ClusterSpec) -> String {
 }
 
 /// Prints a line of progress, in the format of an agent's notes.
-pub(super) fn note(reporter: &mut dyn Reporter, output: Output, text: &str) {
+pub(super) fn note(session: &mut Session, output: Output, text: &str) {
     match output {
-        Output::Text => reporter.line(text),
+        Output::Text => session.line(text),
         Output::Json => {
             let line = serde_json::json!({ "kind": "note", "text": text, "elapsed_ms": 0 });
-            reporter.line(&line.to_string());
+            session.line(&line.to_string());
         }
     }
 }

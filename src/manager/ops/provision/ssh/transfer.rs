@@ -25,7 +25,7 @@ use crate::{
         enrol::{ledger::Ledger, tokens::shown},
         workstation::{copies_of, pki_of},
     },
-    reporter::Reporter,
+    session::Session,
 };
 
 const CONFIG: &str = "/etc/etcd-manager/agent.toml";
@@ -82,7 +82,7 @@ pub(super) fn read(
     spec: &ClusterSpec,
     arguments: &[String],
     disk: &dyn Disk,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<Vec<Upload>, Failure> {
     let read = |argument: &String| {
         if let Some(upload) = node_files::read(spec, argument) {
@@ -111,7 +111,7 @@ pub(super) fn read(
     };
     let mut uploads = arguments.iter().map(read).collect::<Result<Vec<Upload>, Failure>>()?;
     for text in warnings(spec, arguments, disk) {
-        reporter.warning(&text);
+        session.warning(&text);
     }
     let copies = copies_of(spec)?;
     let mut attachments = copies.attachments(disk, spec);
@@ -158,10 +158,10 @@ pub(super) fn keep(
     spec: &ClusterSpec,
     uploads: &[Upload],
     disk: &dyn Disk,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(), Failure> {
     if let Err(failure) = binaries::keep(disk, &pki_of(spec)?, uploads) {
-        reporter.warning(&format!("{}. New hosts will need `--copy` again", failure.text));
+        session.warning(&format!("{}. New hosts will need `--copy` again", failure.text));
     }
     let has_archive = spec.backup.iter().any(|it| it.include_ca) && Ledger::find(spec)?.is_some();
     let copies = copies_of(spec)?;

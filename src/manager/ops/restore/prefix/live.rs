@@ -12,7 +12,7 @@ use super::{
 use crate::{
     catalog::read_keys::scratch_failed,
     outcome::{Failure, USAGE},
-    reporter::Reporter,
+    session::Session,
 };
 
 /// etcd counts the rest of a range for every page, so small pages are expensive.
@@ -71,14 +71,14 @@ pub(super) async fn spool(
     selection: &KeySelection,
     revision: i64,
     scratch: &Scratch,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<SpoolReader, Failure> {
     // etcd would read the current state for revision 0.
     let current = current_revision(cluster).await.map_err(|error| cluster.unreadable(&error))?;
     if let Some(refusal) = (Retained { oldest: 1, current }).refusal(revision) {
         return Err(Failure::new(USAGE, format!("{refusal}. Nothing was written.")));
     }
-    reporter.step(format!("Reading revision {revision} from etcd's history"));
+    session.step(format!("Reading revision {revision} from etcd's history"));
     let failed = |error| scratch_failed(scratch, &error);
     let mut spool = Spool::new(scratch).map_err(failed)?;
     let (mut pager, mut count) = (Pager::new(PAGE_KEYS_MAX), 0);
@@ -92,7 +92,7 @@ pub(super) async fn spool(
             let next = page.kvs.last().filter(|_| page.more).map(|it| [&it.key[..], &[0]].concat());
             count += page.kvs.len();
             page.kvs.into_iter().try_for_each(|pair| spool.push(pair)).map_err(failed)?;
-            reporter.update(&|| format!("{count} keys"));
+            session.update(&|| format!("{count} keys"));
             let Some(next) = next else { break };
             range.key = next.into();
         }

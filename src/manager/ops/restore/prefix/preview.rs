@@ -19,7 +19,7 @@ use super::{
 use crate::{
     catalog::{net_change::PairStream, read_keys::scratch_failed},
     outcome::Failure,
-    reporter::Reporter,
+    session::Session,
 };
 
 /// Size of a chunk of earlier keys.
@@ -34,14 +34,14 @@ pub(super) async fn preview(
     overwrite: bool,
     cluster: &mut Connection,
     scratch: &Scratch,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<(Summary, SpoolReader, Vec<String>), Failure> {
     let on_change = if overwrite { OnChange::Overwrite } else { OnChange::Keep };
     let failed = |error: io::Error| scratch_failed(scratch, &error);
     let mut reader =
         Reader { cluster, pager: Pager::new(CHUNK_KEYS), has_expired: BTreeMap::new() };
     let (mut summary, mut writes) = (Summary::default(), Spool::new(scratch).map_err(failed)?);
-    reporter.step("Comparing with the cluster".to_owned());
+    session.step("Comparing with the cluster".to_owned());
     let mut survey = NamespaceSurvey::new(selection);
     let mut unmatched = Vec::from_iter(&selection.prefixes);
     loop {
@@ -64,7 +64,7 @@ pub(super) async fn preview(
             let action = plan::decide(current, has_expired, on_change);
             summary.add(action, &earlier.key);
             if selection.lists_keys {
-                print_key(action, &earlier.key, reporter);
+                print_key(action, &earlier.key, session);
             }
             if let Some(write) = plan::planned_write(action, earlier) {
                 writes.push(write).map_err(failed)?;
@@ -82,7 +82,7 @@ pub(super) async fn preview(
             );
             return Ok((summary, writes.into_reader().map_err(failed)?, notes));
         }
-        reporter.update(&|| format!("{} keys", summary.keys()));
+        session.update(&|| format!("{} keys", summary.keys()));
     }
 }
 

@@ -14,7 +14,8 @@ use crate::{
         read_keys::timestamp,
     },
     outcome::Outcome,
-    reporter::{Reporter, outcome_name},
+    reporter::outcome_name,
+    session::Session,
 };
 
 const RESUME: &str = "Run the same command again to resume.";
@@ -152,7 +153,7 @@ struct EndLine<'a> {
 }
 
 /// One line of `--keys`. The actions have the names of the plan's tallies.
-pub(super) fn print_key(action: Action, key: &[u8], reporter: &mut dyn Reporter) {
+pub(super) fn print_key(action: Action, key: &[u8], session: &mut Session) {
     let action = match action {
         Action::Create => "create",
         Action::Overwrite { .. } => "overwrite",
@@ -160,10 +161,10 @@ pub(super) fn print_key(action: Action, key: &[u8], reporter: &mut dyn Reporter)
         Action::LeaseExpired => "lease_expired",
         Action::Unchanged => return,
     };
-    if reporter.is_json() {
-        reporter.json_line("key", serde_json::json!({ "action": action, "key": escape(key) }));
+    if session.is_json() {
+        session.json_line("key", serde_json::json!({ "action": action, "key": escape(key) }));
     } else {
-        reporter.line(&format!("{action:<13} {}", escape(key)));
+        session.line(&format!("{action:<13} {}", escape(key)));
     }
 }
 
@@ -172,12 +173,12 @@ pub(super) fn print_plan(
     origin: &Origin,
     selection: &KeySelection,
     summary: &Summary,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) {
-    if reporter.is_json() {
-        return reporter.json_line("plan", PlanLine { origin, summary });
+    if session.is_json() {
+        return session.json_line("plan", PlanLine { origin, summary });
     }
-    reporter.clear();
+    session.clear();
     let Origin { cluster, revision, backup, .. } = origin;
     let time = origin.at_ms.map_or_default(|at_ms| format!(" ({})", timestamp(at_ms)));
     let verified = if origin.verified { "verified" } else { "NOT verified" };
@@ -186,9 +187,9 @@ pub(super) fn print_plan(
         (None, SourceKind::Cluster) => "read from etcd's own history".to_owned(),
         (None, _) => "from a snapshot file".to_owned(),
     };
-    reporter.aside(&format!("Source: revision {revision}{time}, {basis}"));
-    origin.notes.iter().for_each(|note| reporter.aside(note));
-    reporter.aside(&format!(
+    session.aside(&format!("Source: revision {revision}{time}, {basis}"));
+    origin.notes.iter().for_each(|note| session.aside(note));
+    session.aside(&format!(
         "Plan for {} with {selection} in cluster {cluster}:",
         key_count(summary.keys())
     ));
@@ -199,23 +200,23 @@ pub(super) fn print_plan(
         (&summary.lease_expired, "skipped, lease expired"),
         (&summary.unchanged, "unchanged"),
     ];
-    table(&rows).iter().for_each(|row| reporter.aside(row));
+    table(&rows).iter().for_each(|row| session.aside(row));
     let is_cut = |it: &Tally| it.count > it.examples.len() as u64;
     if !selection.lists_keys && (is_cut(&summary.create) || is_cut(&summary.overwrite)) {
-        reporter.aside("Add --keys to list every key.");
+        session.aside("Add --keys to list every key.");
     }
     if summary.writes() > 0 {
-        reporter.aside(
+        session.aside(
             "No key is deleted. The restore is not atomic: clients see the keys return in batches.",
         );
     }
 }
 
-pub(super) fn print_end(report: &Report, ending: &Ending, reporter: &mut dyn Reporter) -> Outcome {
+pub(super) fn print_end(report: &Report, ending: &Ending, session: &mut Session) -> Outcome {
     let (verdict, text) = report.conclusion(ending);
-    if reporter.is_json() {
+    if session.is_json() {
         let dry_run = matches!(ending, Ending::DryRun);
-        reporter.json_line(
+        session.json_line(
             "end",
             EndLine { outcome: outcome_name(verdict), text: &text, dry_run, report },
         );
@@ -234,13 +235,13 @@ pub(super) fn print_end(report: &Report, ending: &Ending, reporter: &mut dyn Rep
             (&remaining, "not written yet"),
             (&report.unchanged, "unchanged"),
         ];
-        reporter.line("Result:");
-        table(&rows).iter().for_each(|row| reporter.line(row));
+        session.line("Result:");
+        table(&rows).iter().for_each(|row| session.line(row));
     }
     if verdict == Verdict::Converged {
-        reporter.line(&text);
+        session.line(&text);
     } else {
-        reporter.aside(&text);
+        session.aside(&text);
     }
     Outcome::Verdict(verdict)
 }

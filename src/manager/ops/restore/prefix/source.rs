@@ -21,8 +21,8 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, USAGE},
-    reporter::Reporter,
     restore::RestoreRequest,
+    session::Session,
 };
 
 /// A state whose keys are all on this machine's disk.
@@ -41,30 +41,27 @@ pub(super) struct StateReader<'a> {
 
 impl StateReader<'_> {
     /// The cluster's history is the source if only a revision is given, and no backup supplies it.
-    pub(super) async fn read(
-        &mut self,
-        reporter: &mut dyn Reporter,
-    ) -> Result<EarlierState, Failure> {
+    pub(super) async fn read(&mut self, session: &mut Session) -> Result<EarlierState, Failure> {
         let RestoreRequest { from_snapshot, selector, source, .. } = self.arguments;
         if let Some(path) = from_snapshot {
-            return self.read_file(path, reporter);
+            return self.read_file(path, session);
         }
         let live = selector.revision.filter(|_| source.from.is_none());
         if let Some(revision) = live.filter(|_| self.target.managed.is_none()) {
-            return Box::pin(self.read_live(revision, reporter)).await;
+            return Box::pin(self.read_live(revision, session)).await;
         }
         // The history must not hide that a key or credentials on the command line are wrong.
         let has_key = source.key_file.is_some();
-        let listing = Box::pin(discover::list_cluster_backups(source, self.environment, reporter));
+        let listing = Box::pin(discover::list_cluster_backups(source, session));
         let (failure, is_final) = match listing.await {
-            Ok(backups) => match self.read_backup(&backups, reporter) {
+            Ok(backups) => match self.read_backup(&backups, session) {
                 Ok(state) => return Ok(state),
                 Err(failure) => (failure, has_key && live.is_some_and(|it| may_have(&backups, it))),
             },
             Err(failure) => (failure, has_key || source.credentials_file.is_some()),
         };
         match live.filter(|_| !is_final) {
-            Some(revision) => Box::pin(self.fall_back(revision, failure, reporter)).await,
+            Some(revision) => Box::pin(self.fall_back(revision, failure, session)).await,
             None => Err(failure),
         }
     }
@@ -74,9 +71,9 @@ impl StateReader<'_> {
         &mut self,
         revision: i64,
         of_backups: Failure,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<EarlierState, Failure> {
-        let mut result = self.read_live(revision, reporter).await;
+        let mut result = self.read_live(revision, session).await;
         if self.spec().is_some_and(|it| it.backup.is_some()) {
             let cause = format!("The backups cannot supply this revision: {}", of_backups.text);
             match &mut result {
@@ -95,12 +92,12 @@ impl StateReader<'_> {
     async fn read_live(
         &mut self,
         revision: i64,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<EarlierState, Failure> {
         let scratch = read_keys::scratch(self.spec(), 0, self.environment)?;
-        reporter.start_progress(self.arguments.output);
+        session.start_progress(self.arguments.output);
         let cluster = &mut self.target.connection;
-        let mut keys = live::spool(cluster, self.selection, revision, &scratch, reporter).await?;
+        let mut keys = live::spool(cluster, self.selection, revision, &scratch, session).await?;
         let origin = self.origin(SourceKind::Cluster, revision);
         Ok(EarlierState { keys: Box::new(move || keys.next_pair()), scratch, origin })
     }
@@ -108,16 +105,16 @@ impl StateReader<'_> {
     fn read_backup(
         &self,
         backups: &ClusterBackups,
-        reporter: &mut dyn Reporter,
+        session: &mut Session,
     ) -> Result<EarlierState, Failure> {
         let now = self.environment.clock.wall();
         let mut state = read_keys::locate(backups, &self.arguments.selector, now)?;
         latest::refuse_loss(backups, &self.arguments.selector, state.route.manifest.id)?;
         let scratch = read_keys::scratch(self.spec(), state.bytes, self.environment)?;
-        reporter.start_progress(self.arguments.output);
-        let mut keys = state.read(self.selection.common_prefix(), &scratch, reporter)?;
+        session.start_progress(self.arguments.output);
+        let mut keys = state.read(self.selection.common_prefix(), &scratch, session)?;
         for warning in loss::warnings(&backups.catalog, state.route.manifest.id) {
-            reporter.aside(&format!("warning: {warning}"));
+            session.aside(&format!("warning: {warning}"));
         }
         let origin = Origin {
             epoch: Some(state.epoch),
@@ -130,7 +127,7 @@ impl StateReader<'_> {
         Ok(EarlierState { keys: Box::new(move || keys.next_pair()), scratch, origin })
     }
 
-    fn read_file(&self, path: &Path, reporter: &mut dyn Reporter) -> Result<EarlierState, Failure> {
+    fn read_file(&self, path: &Path, session: &mut Session) -> Result<EarlierState, Failure> {
         let (disk, name) = (&*self.environment.disk, path.display());
         if path.is_dir() {
             let text = format!(
@@ -142,14 +139,14 @@ impl StateReader<'_> {
             |error: io::Error| Failure::new(USAGE, format!("cannot read {name}: {error}"));
         let bytes = disk.open(path, Open::Read).and_then(|it| it.len()).map_err(invalid)?;
         let scratch = read_keys::scratch(self.spec(), bytes, self.environment)?;
-        reporter.start_progress(self.arguments.output);
-        reporter.step(format!("Reading {name}"));
+        session.start_progress(self.arguments.output);
+        session.step(format!("Reading {name}"));
         let (facts, file) =
             read_keys::open_snapshot(disk, path, &scratch, |_| self.arguments.skip_hash_check)
                 .map_err(invalid)?;
         let prefix = self.selection.common_prefix();
         let query = KeyQuery { revision: facts.revision, prefix, scratch: &scratch };
-        let mut progress = |records| reporter.update(&|| format!("{records} records"));
+        let mut progress = |records| session.update(&|| format!("{records} records"));
         let mut keys =
             backup::snapshot_keys(file, path, query, &mut progress).map_err(|error| {
                 Failure::failed(format!("cannot read {name}: {}", base::ErrorChain(&error)))
