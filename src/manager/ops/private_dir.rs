@@ -18,7 +18,7 @@ const STOP_ROUNDS: u32 = 20;
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The directory holds decrypted data, so it is also removed after a signal, even `SIGKILL`. After a
-/// power failure, the next command with the same `parent` removes it.
+/// power failure, the next command with the same `parent` removes it. `tempfile` does neither.
 pub(crate) async fn run<T: Send + 'static>(
     parent: &Path,
     operation: &str,

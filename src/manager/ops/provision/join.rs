@@ -209,12 +209,8 @@ fn configuration(
 fn has_other_ca(dir: &Path, token: &Token) -> Result<bool, Failure> {
     let Some(bundle) = system::read(&dir.join(BUNDLE_FILE))? else { return Ok(false) };
     // During a rotation, the bundles need only have one CA in common.
-    let each = |pem: &str| -> Vec<String> {
-        let blocks = pem.split("-----BEGIN").skip(1);
-        blocks.map(|block| block.split_whitespace().collect()).collect()
-    };
-    let known = each(&bundle);
-    Ok(!each(&token.ca).iter().any(|ca| known.contains(ca)))
+    let known = tls::authority::fingerprints(&bundle);
+    Ok(!tls::authority::fingerprints(&token.ca).iter().any(|ca| known.contains(ca)))
 }
 
 fn check_expiry(token: &Token, now: SystemTime) -> Result<(), Failure> {

@@ -32,7 +32,7 @@ pub(super) fn substitute(stored: &Loaded, hosts: &[String]) -> Result<Loaded, Fa
         );
         return Err(Failure::new(USAGE, text));
     }
-    let document = stored.text.trim_start_matches('\u{feff}').parse::<DocumentMut>();
+    let document = stored.text.parse::<DocumentMut>();
     let mut document = document.map_err(|error| Failure::new(BAD_SPEC, error.to_string()))?;
     let hosts = old.into_iter().zip(hosts.iter().cloned()).collect();
     Substitution { hosts, key: String::new() }.visit_document_mut(&mut document);

@@ -12,6 +12,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// `NotFound` makes an upload start over, for example with checksums. Waiting does not help.
 const RESTARTS_MAX: u32 = 3;
 
+/// The limits span all calls of a run, whereas a retry library starts afresh with each call.
 #[derive(Default)]
 pub(super) struct Retries {
     meter: Meter,
