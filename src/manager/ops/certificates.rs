@@ -12,11 +12,9 @@ use pki::{ledger::Ledger, store::AUTHORITY};
 use spec::tls::BUNDLE_FILE;
 use tls::authority;
 use tonic::transport::Channel;
-use wire::agentpb::{
-    CertificatesRequest, CertificatesResponse, HelloRequest, agent_client::AgentClient,
-};
+use wire::agentpb::{CertificatesRequest, CertificatesResponse, agent_client::AgentClient};
 
-use crate::{connect::context, environment::Environment, reporter::Reporter};
+use crate::{connect::context, session::Session};
 
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The most records in one call, and so in one control entry.
@@ -34,8 +32,6 @@ pub enum Contact {
 pub enum ExchangeError {
     #[error("no agent answers")]
     NoAnswer,
-    #[error("the agent on {0} is too old; upgrade it")]
-    TooOld(String),
     #[error("the agent does not trust this CA")]
     OtherAuthority,
     #[error("{0}")]
@@ -67,8 +63,7 @@ pub async fn register(
     agent: &mut AgentClient<Channel>,
     spec_file: &Path,
     contact: Contact,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Option<Ledger> {
     let dirs = local_dirs(spec_file);
     if dirs.is_empty() {
@@ -76,8 +71,9 @@ pub async fn register(
     }
     let answer = call(agent, &[], contact).await.ok()?;
     let dir = dirs.iter().find(|dir| is_trusted(dir, &answer))?;
+    let environment = session.environment();
     let mut note = |error: &dyn std::error::Error| {
-        reporter.note(&format!("cannot register the certificates in {}: {error}", dir.display()));
+        session.note(&format!("cannot register the certificates in {}: {error}", dir.display()));
     };
     let mut ledger = Ledger::read(&*environment.disk, dir).inspect_err(|error| note(error)).ok()?;
     let now_ms = base::unix_ms(environment.clock.wall());
@@ -92,18 +88,15 @@ pub async fn register_and_update(
     agent: &mut AgentClient<Channel>,
     report: &mut StatusReport,
     spec_file: &Path,
-    environment: &Environment,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) {
     if report.members.is_empty() || report.control_quorum_lost {
         return;
     }
-    let Some(ledger) =
-        Box::pin(register(agent, spec_file, Contact::Reading, environment, reporter)).await
-    else {
+    let Some(ledger) = Box::pin(register(agent, spec_file, Contact::Reading, session)).await else {
         return;
     };
-    let now_ms = base::unix_ms(environment.clock.wall());
+    let now_ms = base::unix_ms(session.environment.clock.wall());
     let mut all = ClientCertificateReport::list(ledger.unrevoked(), now_ms);
     // An old copy of the PKI directory does not know the certificates of a newer CA.
     for reported in &report.client_certificates {
@@ -133,11 +126,6 @@ async fn merge(
     contact: Contact,
 ) -> Result<(), ExchangeError> {
     ledger.merge([], answer.revoked);
-    if answer.issued.is_empty() {
-        let hello = tokio::time::timeout(ANSWER_MAX, agent.hello(HelloRequest {})).await;
-        let hello = hello.ok().and_then(Result::ok).ok_or(ExchangeError::NoAnswer)?;
-        return Err(ExchangeError::TooOld(hello.into_inner().host));
-    }
     let recorded: Vec<IssuedCertificate> = serde_json::from_str(&answer.issued)?;
     let known: BTreeSet<String> = recorded.iter().map(|it| it.serial.clone()).collect();
     ledger.merge(recorded, []);
@@ -146,20 +134,8 @@ async fn merge(
     let is_missing = |it: &&IssuedCertificate| {
         (it.is_tracked(now_ms) || last.contains(it)) && !known.contains(&it.serial)
     };
-    // An older agent rejects a whole batch for one name with an `@`, so those go last.
-    let (plain, newer): (Vec<_>, Vec<_>) = ledger
-        .unrevoked()
-        .filter(is_missing)
-        .partition(|it| base::certificates::is_holder_name(&it.holder));
-    for batch in plain.chunks(BATCH_MAX) {
+    for batch in Vec::from_iter(ledger.unrevoked().filter(is_missing)).chunks(BATCH_MAX) {
         call(agent, batch, contact).await?;
-    }
-    for batch in newer.chunks(BATCH_MAX) {
-        call(agent, batch, contact).await.map_err(|error| {
-            ExchangeError::Refused(format!(
-                "{error}. Only names with `@` are affected; older agents need an upgrade for those"
-            ))
-        })?;
     }
     Ok(())
 }

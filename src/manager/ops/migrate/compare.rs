@@ -5,7 +5,7 @@ use client::{Client, ClientError};
 use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use super::{error::MigrateError, source::SourceCluster};
-use crate::reporter::Reporter;
+use crate::session::Session;
 
 /// Limits of one range request, which the source builds in memory.
 const BATCH_KEYS: usize = 4000;
@@ -24,7 +24,7 @@ pub(super) async fn compare(
     revision: i64,
 
     source: &mut SourceCluster,
-    reporter: &mut dyn Reporter,
+    session: &mut Session,
 ) -> Result<u64, MigrateError> {
     let (mut start, mut next, mut count) = (UNBOUNDED.to_vec(), keys.next_key()?, 0_u64);
     // A revision bump leaves a row with an empty key, which no client can read or write.
@@ -39,17 +39,19 @@ pub(super) async fn compare(
             next = keys.next_key()?;
         }
         let end = next.as_ref().map_or_else(|| UNBOUNDED.to_vec(), |next| next.key.clone());
-        let compared =
-            source.read(async |member| compare_range(member, &start, &end, &batch, revision).await);
+        let compared = source
+            .members
+            .read(async |member| compare_range(member, &start, &end, &batch, revision).await);
         compared.await.map_err(|error| if_compacted(error, revision))?;
         count += batch.len() as u64;
-        reporter.update(&|| format!("{count} keys"));
+        session.update(&|| format!("{count} keys"));
         if next.is_none() {
             break;
         }
         start = end;
     }
-    let total = source.read(async |member| Ok(member.count_keys(revision.into()).await?)).await;
+    let total =
+        source.members.read(async |member| Ok(member.count_keys(revision.into()).await?)).await;
     let total = total.map_err(|error| if_compacted(error, revision))?;
     if total != count {
         let what = format!("it has {count} keys, and the source has {total}");

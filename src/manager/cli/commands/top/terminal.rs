@@ -48,7 +48,7 @@ pub(super) enum Input {
 }
 
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct Screen {
     /// Never dropped: its destructor panics if the terminal has hung up.
     terminal: ManuallyDrop<Terminal<CrosstermBackend<BufWriter<Stdout>>>>,
     modes: Arc<Modes>,
@@ -58,7 +58,7 @@ pub(super) struct Session {
     stops: SignalFd,
 }
 
-/// The state that the panic hook shares with the session.
+/// The state that the panic hook shares with the screen.
 #[derive(Debug, Default)]
 struct Modes {
     /// Whether raw mode and the alternate screen are on.
@@ -72,15 +72,15 @@ pub(super) fn is_usable() -> bool {
 }
 
 /// Blocks SIGTSTP so that the terminal can be restored first. Threads inherit the mask, so call this
-/// before starting any. A handler would replace the default action, which [`Session::stop`] needs.
+/// before starting any. A handler would replace the default action, which [`Screen::stop`] needs.
 pub(super) fn block_stop_signal() -> io::Result<SignalFd> {
     let signals = SigSet::from(Signal::SIGTSTP);
     signals.thread_block()?;
     Ok(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }
 
-impl Session {
-    /// The first [`Session::draw`] switches the terminal's modes.
+impl Screen {
+    /// The first [`Screen::draw`] switches the terminal's modes.
     pub(super) fn start(stops: SignalFd) -> io::Result<Self> {
         let quits = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT];
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal as i32));
@@ -168,7 +168,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for Screen {
     fn drop(&mut self) {
         self.modes.restore();
     }
@@ -188,7 +188,7 @@ fn is_in_background() -> bool {
     tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground != getpgrp())
 }
 
-/// Reads keys on a thread that exits with the session or the process. Crossterm blocks while it
+/// Reads keys on a thread that exits with the screen or the process. Crossterm blocks while it
 /// waits, and does not return from a terminal that has hung up.
 fn read_events() -> io::Result<mpsc::Receiver<Event>> {
     let (sender, events) = mpsc::channel(EVENTS_MAX);
