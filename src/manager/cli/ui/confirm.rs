@@ -73,14 +73,14 @@ pub(crate) async fn before_apply(
     let mut is_confirmed = false;
     if needs_review(applied, loaded, ui)? {
         match plan_of(agent, loaded).await {
-            Ok(plan) => is_confirmed = consent(plan, applied, loaded, ui)?,
+            Ok(plan) => is_confirmed = consent(&plan, applied, loaded, ui)?,
             Err(failure) => {
                 let failure = old_agent::explain(agent, &loaded.spec, failure).await;
                 if needs_consent(applied, ui) {
                     return Err(failure);
                 }
                 // Unless the specs alone show a danger, the apply itself reports the cause.
-                let consented = consent(PlanResponse::default(), applied, loaded, ui);
+                let consented = consent(&PlanResponse::default(), applied, loaded, ui);
                 is_confirmed = consented.inspect_err(|_| ui.error(&failure.text))?;
             }
         }
@@ -118,11 +118,11 @@ pub(crate) async fn before_setup(
         return Ok(());
     }
     match plan_of(agent, loaded).await {
-        Ok(plan) => consent(plan, applied, loaded, ui).map(drop),
+        Ok(plan) => consent(&plan, applied, loaded, ui).map(drop),
         // The agents may be able to plan only after `--ssh`. The question waits for that plan, but
         // the specs alone can show that a script will be refused.
         Err(_) if asks(ui) => Ok(()),
-        Err(_) => consent(PlanResponse::default(), applied, loaded, ui).map(drop),
+        Err(_) => consent(&PlanResponse::default(), applied, loaded, ui).map(drop),
     }
 }
 
@@ -217,7 +217,7 @@ fn unconfirmed(applied: &SpecResponse, loaded: &Loaded, plan: PlanView) -> Vec<S
 /// Returns whether there was a question. A refused plan gets one too, because a paused cluster
 /// records the spec regardless.
 fn consent(
-    plan: PlanResponse,
+    plan: &PlanResponse,
     applied: &SpecResponse,
     loaded: &Loaded,
     ui: &mut Ui,

@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum MigrateError {
+pub(crate) enum MigrateError {
     #[error("cannot read from the source: {}", describe(.0))]
     Client(#[from] ClientError),
     #[error("cannot read from the source: {call} at {endpoint}: {reason}")]

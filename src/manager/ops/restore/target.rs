@@ -101,7 +101,7 @@ impl<'a> Target<'a> {
         &mut self,
         session: &mut Session,
     ) -> Result<ClusterBackups, Failure> {
-        let (source, environment) = (&self.arguments.source, self.destination.environment);
+        let source = &self.arguments.source;
         match &mut self.kind {
             Kind::Rebuild(rebuild) => rebuild.list_backups(session).await,
             _ if self.arguments.from_snapshot.is_some() => Listing::default().only_cluster(),
@@ -144,7 +144,7 @@ impl<'a> Target<'a> {
         if self.arguments.dry_run {
             self.set_up(job, session).await?;
             if self.arguments.ssh.ssh.is_none() {
-                let Destination { agent_options, environment, .. } = self.destination;
+                let Destination { agent_options, .. } = self.destination;
                 Box::pin(enrol::check_joined(job.spec, agent_options, session)).await?;
             }
         }
@@ -221,7 +221,7 @@ impl<'a> Target<'a> {
     }
 
     async fn set_up(&self, job: Job<'_>, session: &mut Session) -> Result<Prepared, Failure> {
-        let Destination { agent_options, is_dry_run, output, environment, .. } = self.destination;
+        let Destination { agent_options, is_dry_run, output, .. } = self.destination;
         let stored = job.backups.catalog.sources().first().map(|it| &it.store);
         let backups = stored.filter(|_| matches!(self.kind, Kind::Rebuild(_)));
         let setup = Setup::new(job.spec, &self.arguments.ssh, agent_options, output);
@@ -240,7 +240,7 @@ impl<'a> Target<'a> {
         agent: &mut AgentClient<Channel>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let Destination { loaded, output, environment, .. } = self.destination;
+        let Destination { loaded, output, .. } = self.destination;
         let (spec, is_copy) = (&loaded.spec, !matches!(self.kind, Kind::Rebuild(_)));
         if !self.is_new() || is_copy && self.arguments.ssh.ssh.is_none() {
             return Ok(());

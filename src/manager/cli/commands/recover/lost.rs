@@ -63,7 +63,7 @@ pub(super) async fn recover(
     let is_zone = |name: &String| spec.nodes.iter().any(|node| node.zone.as_ref() == Some(name));
     // A host that has left the spec may still have a voter or an agent.
     if names.iter().any(|name| spec.node(name).is_none() && !has_node(name) && !is_zone(name)) {
-        let mut agent = job.agent().await?;
+        let mut agent = job.agent(session).await?;
         let voters = Plan::parse(&job.evidence(&mut agent).await?.json)?.voters;
         of_voters.extend(voters.into_iter().map(|voter| voter.host));
         of_agents.extend(connect::status(&mut agent).await?.hosts.into_iter().map(|it| it.host));
@@ -89,7 +89,7 @@ async fn recover_without(
     session: &mut Session,
 ) -> Result<Outcome, Failure> {
     let mut run = Run { job, lost, group: None };
-    let found = Box::pin(run.inspect()).await?;
+    let found = Box::pin(run.inspect(session)).await?;
     if job.needs_backup(&found.evidence, &found.plan) && job.arguments.output == Output::Text {
         return Box::pin(job.restore_backup(session)).await;
     }
@@ -121,10 +121,10 @@ async fn recover_without(
 
 impl<'a> Run<'a> {
     /// Collects the state of the control group and the plan for the cluster. Changes nothing.
-    async fn inspect(&mut self) -> Result<Found, Failure> {
+    async fn inspect(&mut self, session: &Session) -> Result<Found, Failure> {
         let (job, hosts) = (self.job, self.lost.hosts.as_slice());
         if hosts.is_empty() {
-            let found = self.find().await?;
+            let found = self.find(session).await?;
             if found.evidence.has_majority {
                 return Ok(found);
             }
@@ -138,13 +138,13 @@ impl<'a> Run<'a> {
             drop(group.await_agents(group.found.group, SETTLE_MAX).await);
         }
         self.group = Some(group);
-        self.find().await
+        self.find(session).await
     }
 
-    async fn find(&self) -> Result<Found, Failure> {
+    async fn find(&self, session: &Session) -> Result<Found, Failure> {
         let mut agent = match &self.group {
             Some(group) if self.job.arguments.from_snapshot.is_none() => group.agent().await?,
-            _ => self.job.agent().await?,
+            _ => self.job.agent(session).await?,
         };
         let evidence = self.job.evidence(&mut agent).await?;
         Ok(Found { plan: Plan::parse(&evidence.json)?, agent, evidence })
@@ -256,7 +256,8 @@ impl<'a> Run<'a> {
         let is_current = self.broken_group().is_none()
             && (arguments.is_confirmed() || confirmed.evidence.in_progress != 0);
         let shown = confirmed.plan.clone();
-        let mut found = if is_current { confirmed } else { self.find_again(&shown).await? };
+        let mut found =
+            if is_current { confirmed } else { self.find_again(&shown, session).await? };
         if found.evidence.in_progress != 0 {
             return self.job.resume(&mut found.agent, found.evidence.in_progress, session).await;
         }
@@ -278,10 +279,10 @@ impl<'a> Run<'a> {
     }
 
     /// Collects the evidence again. After a change of the control group, waits for it to settle.
-    async fn find_again(&self, shown: &Plan) -> Result<Found, Failure> {
+    async fn find_again(&self, shown: &Plan, session: &Session) -> Result<Found, Failure> {
         let deadline = Instant::now() + SETTLE_MAX;
         loop {
-            let found = self.find().await;
+            let found = self.find(session).await;
             let is_settled = found.as_ref().is_ok_and(|it| {
                 it.plan.serves() || it.evidence.in_progress != 0 || self.limit(it, shown).is_ok()
             });

@@ -11,7 +11,10 @@ use ops::outcome::{BAD_SPEC, FAILED, NO_AGENT, REFUSED};
 use serde_json::{from_value, json};
 
 use super::{verdict::Verdict, *};
-use crate::overview::tests::{NOW_MS, report};
+use crate::{
+    overview::tests::{NOW_MS, report},
+    ui::Ui,
+};
 
 /// The exit status of `--check` after a change to a healthy cluster, and whether `--wait` returns.
 fn rating(change: impl FnOnce(&mut StatusReport)) -> (u8, bool) {

@@ -59,14 +59,13 @@ fn prefix(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) async fn run(add: &Add, session: &mut Session) -> Result<Outcome, Failure> {
-    let environment = &*session.environment();
     let how = &add.how;
     let base = &edit_spec::base(how, session).await?;
     let name = generation::current(&base.before.spec.accounts, &add.name);
     if name != add.name {
         session.note(&format!("{} was rotated, and its user is now {name}", add.name));
     }
-    let change = Change { base, after: &edited(add, name, base)?, how, environment };
+    let change = Change { base, after: &edited(add, name, base)?, how };
     Box::pin(create(&change, name, add.install_dir.clone(), add.reset_password, session)).await
 }
 
@@ -78,7 +77,7 @@ pub(super) async fn create(
     reset_password: bool,
     session: &mut Session,
 ) -> Result<Outcome, Failure> {
-    let Change { base, after, how, environment } = *change;
+    let (&Change { base, after, how }, environment) = (change, &*session.environment());
     let has_password = has_generated_password(name, reset_password, &after.spec)?;
     let credentials = Credentials::find(&after.spec, name, how, environment)?;
     let install_dir = install_dir.unwrap_or_else(|| credentials.install_dir());

@@ -6,7 +6,6 @@ use ops::{
     ca_archive,
     certificates::{self, Contact},
     connect::{self, old_agent},
-    environment::Environment,
     outcome::{FAILED, Failure, OK, Outcome, REFUSED},
     planning::{self, RenderedPlan},
     provision::ssh::{Setup, SshOptions},
@@ -16,7 +15,7 @@ use spec::Loaded;
 
 use crate::{
     edit_spec::{self, Base, EditArgs},
-    ui::{Session, Ui, confirm, text::invocation_for},
+    ui::{Session, confirm, text::invocation_for},
 };
 
 /// While a member is down, an apply ends only at its time limit, and interrupting it would suspend
@@ -29,7 +28,6 @@ pub(super) struct Change<'a> {
     pub(super) base: &'a Base,
     pub(super) after: &'a Loaded,
     pub(super) how: &'a EditArgs,
-    pub(super) environment: &'a Environment,
 }
 
 impl Change<'_> {
@@ -41,10 +39,10 @@ impl Change<'_> {
     }
 
     /// Fails if the planner refuses the edit, or the operator declines it.
-    pub(super) async fn review(&self, ui: &mut Ui) -> Result<(), Failure> {
+    pub(super) async fn review(&self, session: &mut Session) -> Result<(), Failure> {
         let (spec, options) = (&self.after.spec, &self.how.request.agent_options);
         if !self.how.no_apply {
-            let plan = match self.plan().await {
+            let plan = match self.plan(session).await {
                 Ok(plan) => plan,
                 Err(failure) => {
                     let mut agent = connect::require_agent(spec, options).await?;
@@ -54,10 +52,10 @@ impl Change<'_> {
             if plan.refused {
                 return Err(Failure::new(
                     REFUSED,
-                    format!("{}\nnothing was written", plan.text_for(ui.is_verbose())),
+                    format!("{}\nnothing was written", plan.text_for(session.is_verbose())),
                 ));
             }
-            confirm::before_edit(self.after, options, ui).await?;
+            confirm::before_edit(self.after, options, session).await?;
         }
         Ok(())
     }
@@ -65,17 +63,18 @@ impl Change<'_> {
     /// Succeeds once the users match the spec, even if a member that is down keeps the apply from converging.
     pub(super) async fn apply(&self, session: &mut Session) -> Result<Outcome, Failure> {
         let request = &self.how.request;
-        let is_degraded = self.plan().await?.view().only_awaits_nodes();
+        let is_degraded = self.plan(session).await?.view().only_awaits_nodes();
         let timeout = request.timeout.or_else(|| is_degraded.then_some(DEGRADED_TIMEOUT));
         session.withhold_failure();
         let applying = self.base.apply(self.after.clone(), self.how, timeout, session);
         let (mut ended, is_in_file) = Box::pin(applying).await?;
         let code = |ended: &Result<Outcome, Failure>| ended.as_ref().ok().map(|it| it.code());
-        let mut is_complete = code(&ended) == Some(OK) || self.is_complete().await.unwrap_or(false);
+        let mut is_complete =
+            code(&ended) == Some(OK) || self.is_complete(session).await.unwrap_or(false);
         if !is_complete && timeout != request.timeout && code(&ended) == Some(FAILED) {
             session.withhold_failure();
             ended = Box::pin(self.retry(session)).await;
-            is_complete = self.is_complete().await.unwrap_or(false);
+            is_complete = self.is_complete(session).await.unwrap_or(false);
         }
         let has_converged = code(&ended) == Some(OK);
         if !has_converged && is_complete {
@@ -95,7 +94,7 @@ impl Change<'_> {
     }
 
     async fn retry(&self, session: &mut Session) -> Result<Outcome, Failure> {
-        let Self { after, how, environment, .. } = *self;
+        let Self { after, how, .. } = *self;
         let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
         let applied = connect::applied_spec(&mut agent, "").await?;
         let recorded = applied.filter(|it| it.text == after.text);
@@ -106,7 +105,7 @@ impl Change<'_> {
 
     /// An apply does this only if it converges. Other workstations can revoke only recorded certificates.
     async fn record_certificates(&self, session: &mut Session) {
-        let (spec, environment) = (&self.after.spec, self.environment);
+        let spec = &self.after.spec;
         if let Some(mut agent) = connect::find_agent(spec, &self.how.request.agent_options).await {
             Box::pin(certificates::register(&mut agent, &spec.source, Contact::Changing, session))
                 .await;
@@ -114,18 +113,18 @@ impl Change<'_> {
         }
     }
 
-    async fn plan(&self) -> Result<RenderedPlan, Failure> {
-        Box::pin(planning::plan_of(self.after, &self.how.request.agent_options, self.environment))
-            .await
+    async fn plan(&self, session: &Session) -> Result<RenderedPlan, Failure> {
+        let options = &self.how.request.agent_options;
+        Box::pin(planning::plan_of(self.after, options, &session.environment)).await
     }
 
-    async fn is_complete(&self) -> Result<bool, Failure> {
+    async fn is_complete(&self, session: &Session) -> Result<bool, Failure> {
         let mut agent =
             connect::require_agent(&self.after.spec, &self.how.request.agent_options).await?;
         let applied = connect::applied_spec(&mut agent, "").await?;
         // Without a quorum, the plan has no changes of users either.
         super::list::fetch(&mut agent).await?;
-        let plan = self.plan().await?.view();
+        let plan = self.plan(session).await?.view();
         Ok(applied.is_some_and(|it| it.text == self.after.text)
             && plan.only_awaits_nodes()
             && plan.account_changes().next().is_none())

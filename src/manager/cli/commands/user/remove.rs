@@ -63,7 +63,7 @@ pub(super) async fn delete(
 ) -> Result<Outcome, Failure> {
     let environment = &*session.environment();
     let (spec, after) = (&base.before.spec, &edited(name, &base.before)?);
-    let change = Change { base, after, how, environment };
+    let change = Change { base, after, how };
     let credentials = Credentials::find(spec, name, how, environment)?;
     if how.dry_run {
         return change.dry_run(session).await;

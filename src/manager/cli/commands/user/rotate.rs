@@ -158,7 +158,7 @@ async fn start(
         last = Credentials::find(&after.spec, old, how, environment)?;
     }
     let install_dir = rotate.install_dir.clone().unwrap_or_else(|| last.install_dir());
-    let change = Change { base, after: &after, how, environment };
+    let change = Change { base, after: &after, how };
     let outcome = Box::pin(add::create(&change, &new, Some(install_dir), false, session)).await?;
     if outcome.code() == OK && !how.dry_run && !how.no_apply && !session.is_step {
         let command = ["user", "rotate", generation::application(old), "--retire-old"];
