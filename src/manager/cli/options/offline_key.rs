@@ -16,14 +16,13 @@ use ops::{
         enrol::{ledger::Ledger, tokens::shown},
         pending_rebuild,
     },
-    reporter::Reporter,
+    session::Session,
 };
 use pki::store::AUTHORITY;
 use spec::ClusterSpec;
 use tls::authority::KEY_FILE;
 
 use super::selection::selected;
-use crate::ui::Session;
 
 const ID: &str = "offline-key";
 const VARIABLE: &str = "ETCD_MANAGER_OFFLINE_KEY";
