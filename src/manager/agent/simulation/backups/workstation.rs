@@ -15,6 +15,7 @@ use ops::{
     rebuild::source::{RebuildSource, SourceRequest},
     reporter::{Interrupt, Output, Reporter},
     restore::RestoreRequest,
+    session::Session,
     simulation::{Workstation, run_on},
 };
 use tokio::{
@@ -93,10 +94,7 @@ impl Workstation for Machine {
 }
 
 /// Everything that a command needs.
-fn prepare(
-    operator: &Operator,
-    options: Options,
-) -> (Machine, Environment, BackupSource, Terminal) {
+fn prepare(operator: &Operator, options: Options) -> (Machine, BackupSource, Session<Terminal>) {
     let (world, agent) = (operator.world.clone(), options.agent);
     let (spec, channel) = (operator.spec_text(), connections::from_workstation(&world, agent));
     let machine = Machine { world: world.clone(), spec, agent, channel };
@@ -120,21 +118,21 @@ fn prepare(
         agent_options: AgentOptions { agent, tls: TlsOptions::default() },
         spec_file: SPEC_FILE.into(),
     };
-    (machine, environment, source, terminal)
+    (machine, source, Session::new(environment, terminal))
 }
 
 /// Lists the backups as `backup export` does. Also returns whether that has warned of something.
 pub(super) async fn list(operator: &Operator, options: Options) -> Option<(ClusterBackups, bool)> {
-    let (machine, environment, source, mut terminal) = prepare(operator, options);
-    let listed = Box::pin(discover::list_cluster_backups(&source, &environment, &mut terminal));
+    let (machine, source, mut session) = prepare(operator, options);
+    let listed = Box::pin(discover::list_cluster_backups(&source, &mut session));
     let listed =
         timeout(OPERATION_MAX, run_on(Rc::new(machine), listed)).await.expect("a listing ends");
-    Some((listed.ok()?, terminal.has_warned))
+    Some((listed.ok()?, session.has_warned))
 }
 
 /// Does the part of `init --from` that needs no certificates. Returns false if the bucket has no kit yet.
 pub(super) async fn prepare_rebuild(operator: &Operator) -> bool {
-    let (machine, environment, ..) = prepare(operator, Options::default());
+    let (machine, _, Session { environment, .. }) = prepare(operator, Options::default());
     let (from, key_file) = (BUCKET.as_ref(), Some(KEY_FILE.as_ref()));
     let request = SourceRequest { from, key_file, credentials_file: None, cluster: Some("c") };
     let open = async { RebuildSource::open(&request, &environment)?.kit() };
@@ -151,15 +149,12 @@ pub(super) async fn prepare_rebuild(operator: &Operator) -> bool {
 
 /// Runs `backup prune` beside a spec file with a shorter retention, which was never applied.
 pub(super) async fn prune(operator: &Operator, agent: usize) {
-    let (mut machine, environment, source, mut terminal) =
+    let (mut machine, source, mut session) =
         prepare(operator, Options { agent, ..Options::default() });
     let settings = operator.world.lock().storage().settings;
     machine.spec = machine.spec.replace(&settings.text(), &settings.keeping_nothing().text());
     let prune = async {
-        Box::pin(Pruning::new(&source, false, &environment, &mut terminal))
-            .await?
-            .run(&mut terminal)
-            .await
+        Box::pin(Pruning::new(&source, false, &mut session)).await?.run(&mut session).await
     };
     let result = timeout(OPERATION_MAX, run_on(Rc::new(machine), Box::pin(prune))).await;
     let is_done = result.expect("a prune ends").is_ok();
@@ -168,9 +163,9 @@ pub(super) async fn prune(operator: &Operator, agent: usize) {
 
 /// Runs `etcd-manager restore --again --trust-records --confirm c`.
 pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
-    let (machine, environment, source, mut terminal) = prepare(operator, options);
+    let (machine, source, mut session) = prepare(operator, options);
     let Options { agent, revision, is_dry_run, .. } = options;
-    terminal.line(&format!(
+    session.line(&format!(
         "restore through host {}, revision {revision:?}, dry run: {is_dry_run}",
         agent + 1
     ));
@@ -196,13 +191,13 @@ pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
         output: Output::Text,
         source,
     };
-    let restore = Box::pin(ops::restore::restore(&request, &environment, &mut terminal));
+    let restore = Box::pin(ops::restore::restore(&request, &mut session));
     let result = timeout(OPERATION_MAX, run_on(Rc::new(machine), restore)).await;
     let result = result.expect("R19: a restore never ends");
     let status = ops::audit::exit_status(&result);
-    let last = result.err().map_or_else(|| terminal.last.clone(), |it| it.text);
-    terminal.line(&format!("exit status {status}: {last}"));
-    Printed { status, last, has_warned: terminal.has_warned }
+    let last = result.err().map_or_else(|| session.last.clone(), |it| it.text);
+    session.line(&format!("exit status {status}: {last}"));
+    Printed { status, last, has_warned: session.has_warned }
 }
 
 /// Adds the output to the trace. It has no input.
