@@ -60,6 +60,52 @@ use ops::outcome::{Failure, Outcome, USAGE};
 
 use crate::ui::Session;
 
+/// The headings of the top-level help, and their commands.
+pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+    (
+        "Set up",
+        &["init", "join", "token", "adopt", "migrate", "context", "pki", "eject", "uninstall"],
+    ),
+    (
+        "Change",
+        &[
+            "plan",
+            "apply",
+            "edit",
+            "check",
+            "spec",
+            "member",
+            "user",
+            "offboard",
+            "migrate-v2",
+            "destroy",
+        ],
+    ),
+    (
+        "Operate",
+        &["start", "stop", "restart", "drain", "undrain", "leader", "pause", "resume", "defrag"],
+    ),
+    (
+        "Observe",
+        &["status", "top", "dashboard", "clients", "events", "logs", "doctor", "support-bundle"],
+    ),
+    (
+        "Protect",
+        &[
+            "backup",
+            "history",
+            "restore",
+            "recover",
+            "rescue",
+            "readdress",
+            "report",
+            "control",
+            "archives",
+        ],
+    ),
+    ("Other", &["ctl", "endpoints", "env", "flags", "explain", "agent", "version", "help"]),
+];
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Write the spec of a new cluster, with its CA, your credentials and a join token per host

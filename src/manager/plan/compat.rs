@@ -1,18 +1,10 @@
-//! Amends a plan that an agent has sent. It arrives as finished text and JSON, from agents of any release.
+//! Amends a plan that an agent has sent. It arrives as finished text and JSON.
 
 use crate::{
     action::{Note, NoteKind},
     render::CONVERGED,
-    review::{NO_STEPS, Review},
+    review::NO_STEPS,
 };
-
-/// Adds a review to the plan of an agent that makes none.
-pub fn add_review(text: &mut String, json: &mut String, review: &Review) {
-    let steps =
-        if review.has_settings() { text.replacen(CONVERGED, NO_STEPS, 1) } else { text.clone() };
-    *text = review.around(&steps);
-    *json = review.json(&serde_json::from_str::<serde_json::Value>(json).unwrap_or_default());
-}
 
 /// Adds differences that the agents cannot remove to the text and the JSON of a plan.
 pub fn add_differences(text: &mut String, json: &mut String, differences: &[String]) {

@@ -92,7 +92,7 @@ fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
 }
 
 pub(super) fn unless_lost(report: &StatusReport, lost: Vec<String>) -> Remedy {
-    let first = lookup_remedy(report).unwrap_or_else(|| if report.control_quorum_lost {
+    let first = lookup_remedy(report).unwrap_or(if report.control_quorum_lost {
         "bring back or reconnect the unreachable hosts and start their agents. Reinstalled hosts need `control recover`; follow docs/operations/recovery.md#if-most-hosts-were-reinstalled"
     } else {
         "bring back or reconnect the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host"

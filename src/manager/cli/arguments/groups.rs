@@ -3,50 +3,7 @@
 
 use clap::Command;
 
-pub(super) const GROUPS: [(&str, &[&str]); 6] = [
-    (
-        "Set up",
-        &["init", "join", "token", "adopt", "migrate", "context", "pki", "eject", "uninstall"],
-    ),
-    (
-        "Change",
-        &[
-            "plan",
-            "apply",
-            "edit",
-            "check",
-            "spec",
-            "member",
-            "user",
-            "offboard",
-            "migrate-v2",
-            "destroy",
-        ],
-    ),
-    (
-        "Operate",
-        &["start", "stop", "restart", "drain", "undrain", "leader", "pause", "resume", "defrag"],
-    ),
-    (
-        "Observe",
-        &["status", "top", "dashboard", "clients", "events", "logs", "doctor", "support-bundle"],
-    ),
-    (
-        "Protect",
-        &[
-            "backup",
-            "history",
-            "restore",
-            "recover",
-            "rescue",
-            "readdress",
-            "report",
-            "control",
-            "archives",
-        ],
-    ),
-    ("Other", &["ctl", "endpoints", "env", "flags", "explain", "agent", "version", "help"]),
-];
+use crate::commands::GROUPS;
 
 /// Describes the `help` command, which clap adds only when it parses.
 const HELP: &str = "Print this message or the help of a command";

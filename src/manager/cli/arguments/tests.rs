@@ -56,7 +56,7 @@ fn the_command_reference_matches_the_help() {
          contact a cluster also take these options.\n\n{}",
         help_block(shared),
     );
-    for name in groups::GROUPS.iter().flat_map(|(_, names)| *names) {
+    for name in crate::commands::GROUPS.iter().flat_map(|(_, names)| *names) {
         page += &reference(find(name), "etcd-manager");
     }
     golden::assert_golden("../../../docs/commands/cli.md", &page);
@@ -67,7 +67,7 @@ fn every_command_is_under_exactly_one_heading() {
     let mut program = command();
     program.build();
     let mut all: Vec<&str> = program.get_subcommands().map(clap::Command::get_name).collect();
-    let mut grouped = groups::GROUPS.map(|(_, names)| names).concat();
+    let mut grouped = crate::commands::GROUPS.map(|(_, names)| names).concat();
     all.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(grouped, all, "update GROUPS");

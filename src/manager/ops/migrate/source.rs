@@ -29,6 +29,7 @@ use crate::{
 /// The timeout of a read that only shows whether a member serves.
 const PROBE_MAX: Duration = Duration::from_secs(8);
 const CONCURRENT_READS: usize = 32;
+/// The only line that is read from the metrics, so they need no parser.
 const AUTH_REVISION_METRIC: &str = "etcd_debugging_auth_revision ";
 
 pub(super) struct SourceCluster {
