@@ -180,7 +180,7 @@ mod tests {
     use crate::{
         action::NoteKind,
         fixture::PlanFixture,
-        observation::{DataDir, Process},
+        observation::{DataDir, Fact, Process},
     };
 
     /// Three nodes that run `running`, with a spec that asks for `desired`.
