@@ -120,8 +120,8 @@ n1      127.0.0.1  running      leader  healthy    20.0 KiB  3.5.1    1
 n2      127.0.0.1  backing-off  -       unhealthy  20.0 KiB  3.5.1    1
 
 problem: agent on 10.0.34.15 is unreachable: timed out [agent-unreachable]
-problem: n2: it ended; starts again; last exit: killed by a signal from outside:
-  signal 9 (SIGKILL) [member-unhealthy]
+problem: n2: it ended; last exit: killed by a signal from outside: signal 9
+  (SIGKILL) [member-unhealthy]
   Find out who sent the signal.
 warning: n1, n2, agent on 10.0.34.15: /pki/peer.pem expires in 7 days
   [certificate-warning]

@@ -98,17 +98,18 @@ fn a_healthy_member_waits_for_the_others_and_for_the_member_list_r5() {
 #[test]
 fn members_that_cannot_be_converted_are_replaced() {
     let good = fixture(3, "3.5.33", OURS);
-    let moved = |it: &mut PlanFixture| it.spec.nodes[1].data_dir = "/other".into();
     for (fixture, cause) in [
         (changed(&good, |it| facts(it, "n2").converts = false), "`etcd-node` is too old"),
-        (changed(&good, moved), "directories"),
+        (changed(&good, |it| it.spec.nodes[1].data_dir = "/other".into()), "directories"),
     ] {
         let first = &fixture.converge().steps[0];
         assert_eq!(first.action.to_string(), "remove member n2");
         assert!(first.reason.contains(cause), "{}", first.reason);
     }
-    assert_refused(&changed(&fixture(1, "3.5.33", OURS), moved), "add a second [[node]]");
-    assert_refused(&changed(&fixture(3, "3.3.15", OURS), moved), "upgrade to stock etcd 3.4");
+    let unable =
+        |it: &mut PlanFixture| it.names().iter().for_each(|name| facts(it, name).converts = false);
+    assert_refused(&changed(&fixture(1, "3.5.33", OURS), unable), "add a second [[node]]");
+    assert_refused(&changed(&fixture(3, "3.3.15", OURS), unable), "upgrade to stock etcd 3.4");
 }
 
 #[test]
