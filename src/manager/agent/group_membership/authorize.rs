@@ -113,11 +113,13 @@ impl Caller {
         if self.role.is_some_and(|role| role >= needed) {
             return Ok(());
         }
+        let arguments =
+            if needed == Role::Agent { "HOST".to_owned() } else { format!("NAME --for {needed}") };
         let call = call.to_lowercase();
         let role = self.role.map_or_else(|| "no role".to_owned(), |role| format!("role {role}"));
         Err(Status::permission_denied(format!(
-            "the certificate of {} has {role}, but the call `{call}` requires role {needed}. Create a \
-             certificate with `etcd-manager pki issue`",
+            "the certificate of {} has {role}, but the call `{call}` requires role {needed}. The \
+             holder of the CA can create such a certificate with `etcd-manager pki issue {arguments}`",
             self.name
         )))
     }

@@ -208,8 +208,9 @@ async fn remove(purge: &ArchivesPurge, session: &mut Session) -> Result<Outcome,
     let mut found = found(&purge.location, session).await?;
     let known = |name: &&String| found.archives.iter().any(|archive| archive.name == **name);
     if let Some(missing) = purge.names.iter().find(|name| !known(name)) {
+        let scope = if purge.location.all_hosts { " --all-hosts" } else { "" };
         let text = format!(
-            "archive {missing:?} not found; run `etcd-manager archives list` to see the names"
+            "archive {missing:?} not found; run `etcd-manager archives list{scope}` to see the names"
         );
         return Err(Failure::new(USAGE, text));
     }

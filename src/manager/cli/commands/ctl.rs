@@ -69,7 +69,12 @@ pub(crate) async fn run(ctl: &Ctl, session: &mut Session) -> Result<Outcome, Fai
         &ctl.agent_options,
         environment,
     )?;
-    if let Some(note) = note.filter(|_| session.is_verbose() || ctl.client.is_some()) {
+    let is_given = ctl.has("cert") || std::env::var_os(variable("cert")).is_some();
+    let lacks_certificate =
+        !is_given && variables.get(&variable("cert")).is_some_and(|it| !is_readable(Path::new(it)));
+    if let Some(note) =
+        note.filter(|_| session.is_verbose() || ctl.client.is_some() || lacks_certificate)
+    {
         session.error(&note);
     }
     let has_login =
