@@ -355,6 +355,17 @@ fn count_lag(nodes: &mut [NodeObservation]) {
 }
 
 impl AgentContext {
+    /// Refuses an agent older than 1.3. Makes no call if the agent has announced a later version.
+    pub(crate) async fn check_build(&self, target: Target<'_>) -> Result<(), PeerError> {
+        let agents = &self.control.state().group;
+        match self.group.as_ref().zip(agents.of_host(target.host)) {
+            Some((group, (member, _))) if agents.may_be_too_old(member) => {
+                Box::pin(group.peers.check_build(target)).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The greeting of another host's agent, or `None` if it is unreachable.
     pub(crate) async fn handshake_host(
         &self,
@@ -428,10 +439,7 @@ impl AgentContext {
     ) -> Result<HostFacts, PeerError> {
         let peers = &self.group.as_ref().ok_or(PeerError::Embedded)?.peers;
         let address = self.host.address_of(host, Some(spec)).ok_or(PeerError::NoAddress)?;
-        let agents = &self.control.state().group;
-        if agents.of_host(host).is_some_and(|(member, _)| agents.may_be_too_old(member)) {
-            peers.check_build(Target { host, address: &address }).await?;
-        }
+        self.check_build(Target { host, address: &address }).await?;
         let request = wire::agentpb::LookRequest {
             group,
             min_index,

@@ -252,8 +252,7 @@ impl RequestRouter {
                                 "{NO_QUORUM} ({})",
                                 crate::group::connection::reason(&status)
                             );
-                            // That agent is no longer the leader. An older one reports this only
-                            // after its own search, so allow for both.
+                            // That agent is no longer the leader. Allow time to find the next.
                             if status.code() == tonic::Code::Aborted {
                                 deadline = started + 2 * LEADER_MAX;
                             }
@@ -300,6 +299,10 @@ impl RequestRouter {
         let unknown = || Status::unavailable("the address of the leader agent is unknown");
         let target = state.group.agents.get(&member).map(Target::of_record).ok_or_else(unknown)?;
         let group = self.cluster.group.as_ref().ok_or_else(unknown)?;
+        if let Err(error @ PeerError::TooOld(_)) = self.cluster.check_build(target).await {
+            let text = format!("cannot use the leader agent on {}: {error}", target.host);
+            return Ok(ended(Outcome::Refused, text));
+        }
         let agent = match &call {
             Call::Recover(request) if request.restores => group.peers.patient_agent(target),
             _ => group.peers.agent(target),

@@ -19,7 +19,7 @@ pub(crate) mod members;
 mod notes;
 mod obstacles;
 pub(crate) mod problems;
-mod reachability;
+pub(crate) mod reachability;
 pub(crate) mod rebuild;
 mod recovery;
 mod restorable;

@@ -135,6 +135,12 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         let text = format!("{fault}, so nothing can be changed");
         findings.push(Finding::problem(Check::Agents, text, next("start the other agents")));
     }
+    if let Some(hosts) = crate::status::reachability::outdated_hosts(report) {
+        let text =
+            format!("the last agent on {hosts} was older than 1.3, and such agents are refused");
+        let remedy = "upgrade etcd-manager there, and restart the agent";
+        findings.push(Finding::problem(Check::Agents, text, remedy));
+    }
     let mut problems = report.shown_problems();
     let stock = report.members.iter().filter(|it| it.program.is_some() && !it.is_etcd_node());
     problems.extend(super::rules::of_versions(stock));

@@ -64,8 +64,8 @@ pub(crate) enum PeerError {
     Timeout(Duration),
 
     #[error(
-        "it runs etcd-manager {0}, which is too old to work with this version. Upgrade etcd-manager \
-         on that host, and restart its agent"
+        "it runs etcd-manager {0}, but this version needs agents of 1.3 or later. Upgrade \
+         etcd-manager on that host, and restart its agent"
     )]
     TooOld(String),
 

@@ -197,7 +197,9 @@ async fn ask_host(
     let group = cluster.group.as_ref().ok_or(PeerError::Embedded)?;
     let address = cluster.host.address_of(host, Some(spec)).ok_or(PeerError::NoAddress)?;
     let number = cluster.control.membership().map_or(0, |(_, group)| group);
-    group.peers.witness(Target { host, address: &address }, number).await
+    let target = Target { host, address: &address };
+    cluster.check_build(target).await?;
+    group.peers.witness(target, number).await
 }
 
 /// The voters whose hosts cannot archive the old data or build the new directory, with the reasons.

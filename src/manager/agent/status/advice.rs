@@ -15,7 +15,7 @@ use crate::{
     recovery::view::save_last_copy,
     status::{
         StatusReport, drain, legacy,
-        reachability::{expired_certificate, unless_lost, without_control_group},
+        reachability::{expired_certificate, unless_lost, upgrade_first, without_control_group},
         situation::{QuorumLoss, Recovery, Situation},
         space::{can_reclaim, is_below_quota, is_quota_full},
     },
@@ -43,13 +43,17 @@ const RULES: &[(When, Rule)] = &[
     (When::Always, |it, _| it.removed.then(|| after_removal(it))),
     (When::Always, |it, _| remedy_of(it, &ProblemCode::ClusterReplaced)),
     (When::Always, |it, _| expired_certificate(it)),
-    (When::Always, |it, _| it.control_quorum_lost.then(|| without_control_group(it))),
+    (When::Always, |it, _| {
+        it.control_quorum_lost.then(|| upgrade_first(it, without_control_group(it)))
+    }),
     (When::Always, undrain_for_quorum),
     (When::Current, |_, it| it.manual_restore.clone()),
     (When::Idle, last_copy),
     (When::Idle, resume),
     (When::Idle, correct_mounts),
-    (When::Idle, |report, it| Some(after_quorum_loss(it.quorum_loss.as_ref()?, report))),
+    (When::Idle, |report, it| {
+        Some(upgrade_first(report, after_quorum_loss(it.quorum_loss.as_ref()?, report)))
+    }),
     (When::Idle, finish_recovery),
     (When::Idle, replace_damaged),
     (When::Idle, add_user),
@@ -65,7 +69,7 @@ const RULES: &[(When, Rule)] = &[
     }),
     (When::Idle, move_from_lost_host),
     // An operation in progress may be waiting for the host.
-    (When::Unconverged, without_host),
+    (When::Unconverged, |report, it| Some(upgrade_first(report, without_host(report, it)?))),
     (When::Idle, list_leaving_voter),
     (When::Idle, for_crash),
     (When::Idle, |it, _| remedy_of(it, &ProblemCode::MemberHung)),

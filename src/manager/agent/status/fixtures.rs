@@ -105,7 +105,7 @@ fn unreachable_host() -> HostReport {
         address: "10.0.34.15:2378".to_owned(),
         agent: None,
         version: "0.1.0".to_owned(),
-        entry_version: 3,
+        entry_version: control::ENTRY_VERSION,
         role: RaftRole::Leader,
         answers: false,
         answers_client: false,

@@ -83,6 +83,24 @@ pub(super) fn expired_certificate(report: &StatusReport) -> Option<Remedy> {
     report.control_quorum_lost.then(|| Remedy::manual(text))
 }
 
+/// The silent hosts whose agents were older than 1.3 when they last announced themselves.
+pub(crate) fn outdated_hosts(report: &StatusReport) -> Option<String> {
+    let is_old = |version| (1..control::ENTRY_VERSION_LEAST).contains(&version);
+    let hosts = report.hosts.iter().filter(|it| !it.answers && is_old(it.entry_version));
+    let hosts: Vec<&str> = hosts.map(|it| &*it.host).collect();
+    (!hosts.is_empty()).then(|| hosts.join(", "))
+}
+
+/// Puts the upgrade before a remedy for unreachable hosts, because a refused agent may be running.
+pub(super) fn upgrade_first(report: &StatusReport, remedy: Remedy) -> Remedy {
+    let Some(hosts) = outdated_hosts(report) else { return remedy };
+    let text = format!(
+        "upgrade etcd-manager on {hosts} and restart it, because agents older than 1.3 are refused. If that does not help: {}",
+        remedy.text
+    );
+    Remedy { text, ..remedy }
+}
+
 /// The remedy if the system's resolver failed for a host.
 fn lookup_remedy(report: &StatusReport) -> Option<&'static str> {
     let mut reasons = report.hosts.iter().filter_map(|host| host.reason.as_deref());

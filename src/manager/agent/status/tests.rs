@@ -90,6 +90,22 @@ fn the_document_reads_back() {
 }
 
 #[test]
+fn a_refused_agent_is_upgraded_before_its_host_is_declared_lost() {
+    let advice = |report: &StatusReport| {
+        let remedy = reachability::without_control_group(report);
+        let findings = crate::doctor::cluster_findings(report);
+        let is_found = findings.iter().any(|it| it.text.contains("older than 1.3"));
+        (reachability::upgrade_first(report, remedy).text, is_found)
+    };
+    let mut report = two_hosts_down();
+    assert!(matches!(advice(&report), (text, false) if text.starts_with("bring back")));
+    report.hosts[1].entry_version = 19;
+    let (text, is_found) = advice(&report);
+    assert!(is_found && text.starts_with("upgrade etcd-manager on 10.0.34.16 and"), "{text}");
+    assert!(text.contains("permanently lost"), "{text}");
+}
+
+#[test]
 fn a_failed_lookup_is_not_taken_for_a_host_that_is_down() {
     let mut report = two_hosts_down();
     let reason = "failed to lookup address information: Temporary failure in name resolution";
