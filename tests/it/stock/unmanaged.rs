@@ -429,7 +429,8 @@ async fn golden_backups_by_endpoints_restore_and_are_continued_by_either_build()
     // The golden backups are of another cluster, which only their writer would notice.
     let mut last = shell.json(1, &format!("etcd-manager {create}"))?;
     ensure!(last["starts_epoch"] == true, "{last}");
-    shell.run(0, r#""$RELEASED" backup verify --from endpoints --offline-key backup.key"#)?;
+    // A drill would report the change of cluster as a loss.
+    shell.run(0, &format!(r#""$RELEASED" backup export new.db {from} --id {}"#, last["id"]))?;
     for program in [r#""$RELEASED""#, "etcd-manager"] {
         let next = shell.json(0, &format!("{program} {create}"))?;
         ensure!(next["pruned"] == json!([last["id"]]), "{program}: {next}");

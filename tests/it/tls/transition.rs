@@ -55,9 +55,10 @@ fn soak_stock_etcd_reverts_a_stopped_change_and_then_turns_tls_on() -> Result<()
         .try_for_each(a_rejected_peer_stops_the_change)
 }
 
+/// etcd 3.4 also has this fault by chance, and now and then at every one of the five restarts.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "writes a faulty server")]
-fn an_old_etcd_that_starts_without_plaintext_is_restarted() -> Result<()> {
+fn soak_an_old_etcd_that_starts_without_plaintext_is_restarted() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let program = dir.path().join("etcd");
     let script = r#"#!/bin/sh
