@@ -194,6 +194,12 @@ fn install_and_start() -> Result<Site> {
     std::os::unix::fs::symlink(oracle::server(Kind::Ours)?, site.path("etcd"))?;
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcdctl"), site.path("etcdctl"))?;
     FOUNDERS.into_iter().try_for_each(|host| site.start_service(host))?;
+    // A new cluster has version 3.0 until all members have answered, and so would its backup.
+    wait::until_blocking(SOON, "the cluster has its version", || {
+        let versions = site.members_api(15, "GET /version", &Value::Null, 200)?;
+        ensure!(versions.contains(r#""etcdcluster":"3.5.0""#), "{versions}");
+        Ok(())
+    })?;
     site.etcdctl(15, 2, "set /conf/key v2")?;
     site.etcdctl(15, 3, "put key v3")?;
     site.stop(17)?;
