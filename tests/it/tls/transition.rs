@@ -95,6 +95,7 @@ fn off_and_on_again(server: Kind) -> Result<()> {
         spec.remove("tls");
         Ok(())
     })?;
+    hosts.set("tls.mode = 'off'")?;
     let output = hosts.run(&["apply", "--yes"])?;
     ensure!(output.code == 5 && format!("{output:?}").contains(access::LOSES_USER), "{output:?}");
     for number in 15..=17 {
