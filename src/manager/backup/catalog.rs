@@ -44,7 +44,7 @@ use crate::{
     manifest::Manifest,
     meter::Meter,
     scratch::Scratch,
-    store::{Backup, Cache, RemoteFiles, Store},
+    store::{Backup, Cache, Store},
 };
 
 /// The backups and deltas of one cluster.
@@ -157,10 +157,7 @@ impl Catalog {
     }
 
     fn is_spared(&self, index: usize) -> bool {
-        let store = &self.stores[index];
-        let is_object_store =
-            store.agent().map_or_else(|| !store.is_local(), RemoteFiles::is_object_store);
-        self.spares_object_stores && is_object_store
+        self.spares_object_stores && self.stores[index].is_object_store()
     }
 
     /// The usable deltas of one source that overlap a range, with their sizes.
@@ -352,7 +349,7 @@ impl Catalog {
     }
 
     /// The copies of a backup that may be readable. Those that have failed a verification come last.
-    fn copies(&self, id: BackupId) -> Vec<(usize, &Backup)> {
+    pub(crate) fn copies(&self, id: BackupId) -> Vec<(usize, &Backup)> {
         let findings = self.findings.lock();
         let sources = self.sources.iter().enumerate();
         let mut copies: Vec<_> = sources

@@ -1,7 +1,6 @@
 //! The only way for other crates to change one cluster's backups. A [`Store`] only reads them.
 
 use std::{
-    collections::BTreeMap,
     io,
     ops::Deref,
     path::{Path, PathBuf},
@@ -13,7 +12,7 @@ use crate::{
     deletion::Deletion,
     delta::DeltaId,
     id::BackupId,
-    inventory::{FileId, Inventory, ListedLocation},
+    inventory::{Inventory, ListedLocation},
     keyring::Keyring,
     kit::RebuildKit,
     manifest::{Manifest, Verified},
@@ -71,21 +70,6 @@ impl Directory {
     }
 }
 
-impl ListedDirectory {
-    #[must_use]
-    pub fn directory(&self) -> Directory {
-        Directory(self.store.clone())
-    }
-
-    /// Reads a file, and takes it out of use if it is damaged. Returns the damage.
-    ///
-    /// # Errors
-    /// The file cannot be read, or the finding cannot be stored.
-    pub fn scrub(&self, file: FileId, now_ms: u64) -> io::Result<Option<String>> {
-        self.0.scrub(file, now_ms)
-    }
-}
-
 impl<T> Deref for Directory<T> {
     type Target = T;
 
@@ -109,10 +93,8 @@ writes! {
     create() -> ();
     put(snapshot: &Path, draft: Manifest, host: &str) -> Manifest;
     begin(id: BackupId, host: &str) -> PathBuf;
-    finish(part: &Path, manifest: &Manifest) -> ();
     note_verified(id: BackupId, verified: &Verified) -> ();
-    add_and_list(delta: PackedDelta, host: &str, listed: Option<Vec<(DeltaId, u64)>>) -> BTreeMap<DeltaId, u64>;
-    merge_among(known: &mut BTreeMap<DeltaId, u64>, host: &str) -> ();
+    append_delta(delta: PackedDelta, host: &str, listed: &[(DeltaId, u64)]) -> ();
     set_deltas_aside(after: BackupId, until: BackupId) -> ();
     write_kit(kit: &RebuildKit, writer: &str) -> ();
     prune_kits(current: &RebuildKit, trusted: &[String]) -> ();

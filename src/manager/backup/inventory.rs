@@ -9,11 +9,12 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    chain::{gaps, missing, runs},
     delta::DeltaId,
     id::BackupId,
     keyring::NO_KEY,
     snapshot::damaged,
-    store::{Backup, Store, Survey, deltas_in, quarantined_in},
+    store::{Backup, Store, Survey, deltas_in, quarantined_in, set_aside_in},
 };
 
 /// The files of one cluster in one location. It is based on names, sizes and manifests: no snapshot
@@ -27,6 +28,9 @@ pub struct Inventory {
     pub deltas: Vec<(DeltaId, u64)>,
     /// Deltas that were found damaged and have been renamed.
     pub quarantined: Vec<DeltaId>,
+    /// Deltas that a backup has contradicted, and that have been renamed. Other hosts do not learn of them.
+    #[serde(skip)]
+    pub set_aside: Vec<DeltaId>,
     /// The last state that this host's recorder has stored, whether or not its file still exists. The time is 0.
     pub recorded: Option<BackupId>,
     /// Equal for all hosts that mount the same directory, and rarely for separate ones, such as clones.
@@ -40,6 +44,125 @@ impl Inventory {
         let backups = self.backups.iter().filter_map(Backup::whole).map(|it| it.stored.bytes);
         backups.chain(self.deltas.iter().map(|(_, bytes)| *bytes)).sum()
     }
+
+    /// The latest intact backup.
+    #[must_use]
+    pub fn latest(&self) -> Option<&Backup> {
+        self.backups.iter().find(|it| it.whole().is_some())
+    }
+
+    /// The deltas that have revisions after the latest intact backup, in its epoch.
+    fn later_deltas(&self) -> Option<(&Backup, Vec<DeltaId>)> {
+        let latest = self.latest()?;
+        let later = &self.deltas[self.deltas.partition_point(|it| it.0.ends_by(Some(latest.id)))..];
+        let later =
+            later.iter().filter(|(id, bytes)| *bytes > 0 && id.end.epoch == latest.id.epoch);
+        Some((latest, later.map(|(id, _)| *id).collect()))
+    }
+
+    /// The state that the latest intact backup and the deltas lead to.
+    #[must_use]
+    pub fn latest_state(&self) -> Option<BackupId> {
+        self.later_deltas().map(|(latest, deltas)| latest.restorable_to(&deltas))
+    }
+
+    /// The last revision that the latest intact backup leads to, if further deltas follow a gap.
+    #[must_use]
+    pub fn gap_after(&self) -> Option<i64> {
+        let (latest, deltas) = self.later_deltas()?;
+        let reached = latest.restorable_to(&deltas).revision;
+        deltas.iter().any(|it| it.end.revision > reached).then_some(reached)
+    }
+
+    /// The revisions that no delta has, from the first backup of each epoch up to the last state of
+    /// that epoch here or in `ends`. Those after `recorded` do not count.
+    pub(crate) fn gaps(&self, ends: impl IntoIterator<Item = BackupId>) -> Vec<DeltaId> {
+        let deltas = self.deltas.iter().filter(|(_, bytes)| *bytes > 0).map(|(id, _)| *id);
+        let backups = Vec::from_iter(self.backups.iter().map(|backup| backup.id));
+        let lost = self.quarantined.iter().map(|id| id.end);
+        let ends = Vec::from_iter(lost.chain(self.recorded).chain(ends));
+        let mut gaps = gaps(&backups, &Vec::from_iter(deltas), &ends);
+        // A backup can be ahead of the recorder, which still has those revisions in its buffer.
+        for gap in &mut gaps {
+            if let Some(recorded) = self.recorded.filter(|it| it.epoch == gap.end.epoch) {
+                gap.end.revision = gap.end.revision.min(recorded.revision);
+            }
+        }
+        gaps.retain(|gap| gap.after < gap.end.revision);
+        gaps
+    }
+
+    /// Whether it has the intact backups and the revisions of an earlier listing.
+    pub(crate) fn has_all_of(&self, earlier: &Self) -> bool {
+        let is_intact = |id| self.backups.iter().any(|it| it.id == id && it.whole().is_some());
+        let [now, then] = [self, earlier]
+            .map(|it| Vec::from_iter(it.deltas.iter().filter(|it| it.1 > 0).map(|(id, _)| *id)));
+        earlier.backups.iter().filter_map(Backup::whole).all(|it| is_intact(it.id))
+            && missing(&runs(&then), &now).is_empty()
+    }
+
+    /// The change that adds a listed file.
+    pub(crate) fn entry(&self, file: FileId) -> Option<Change> {
+        match file {
+            FileId::Backup(id) => self
+                .backups
+                .iter()
+                .find(|it| it.id == id)
+                .map(|it| Change::Backup(Box::new(it.clone()))),
+            FileId::Delta(id) => {
+                let at = self.deltas.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+                Some(Change::Delta(id, self.deltas[at].1))
+            }
+        }
+    }
+
+    pub(crate) fn apply(&mut self, change: &Change) {
+        let delta_at = |id| self.deltas.binary_search_by_key(id, |(id, _)| *id);
+        match change {
+            Change::Backup(new) => match self.backups.binary_search_by(|it| new.id.cmp(&it.id)) {
+                Ok(at) => self.backups[at] = (**new).clone(),
+                Err(at) => self.backups.insert(at, (**new).clone()),
+            },
+            Change::Delta(id, bytes) => match delta_at(id) {
+                Ok(at) => self.deltas[at].1 = *bytes,
+                Err(at) => self.deltas.insert(at, (*id, *bytes)),
+            },
+            Change::Deleted(FileId::Backup(id)) => self.backups.retain(|it| it.id != *id),
+            Change::Deleted(FileId::Delta(id)) => {
+                drop(delta_at(id).map(|at| self.deltas.remove(at)))
+            }
+            Change::Discarded(id) => self.quarantined.retain(|it| it != id),
+        }
+    }
+
+    /// Replaces each unbroken run of deltas with one entry, which names no file. The same states
+    /// are restorable.
+    pub fn summarise(&mut self) {
+        self.deltas.dedup_by(|(next, bytes), (run, run_bytes)| {
+            // An empty file continues nothing.
+            let continues = *run_bytes > 0
+                && *bytes > 0
+                && run.end.epoch == next.end.epoch
+                && (next.after..=next.end.revision).contains(&run.end.revision);
+            if continues {
+                (*run, *run_bytes) =
+                    (DeltaId { after: run.after.min(next.after), ..*next }, *run_bytes + *bytes);
+            }
+            continues
+        });
+    }
+}
+
+/// What an action has done to one file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// A backup was added, or has a new verification result.
+    Backup(Box<Backup>),
+    /// A delta of this size was added.
+    Delta(DeltaId, u64),
+    Deleted(FileId),
+    /// A quarantined delta was deleted.
+    Discarded(DeltaId),
 }
 
 /// A backup or a delta.
@@ -114,9 +237,11 @@ impl ListedLocation {
         deltas: Vec<(DeltaId, u64)>,
         files: &BTreeMap<String, u64>,
     ) -> Self {
-        let quarantined = quarantined_in(files).collect();
+        let (quarantined, set_aside) =
+            (quarantined_in(files).collect(), set_aside_in(files).collect());
         let directory_id = backups.last().and_then(|oldest| directory_id(&store, oldest.id));
-        let inventory = Inventory { backups, deltas, quarantined, recorded: None, directory_id };
+        let inventory =
+            Inventory { backups, deltas, quarantined, set_aside, recorded: None, directory_id };
         Self { store, inventory }
     }
 

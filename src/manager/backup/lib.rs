@@ -5,8 +5,7 @@
 //! agent. [`Store`] reads one cluster's files in one location, and [`Directory`] writes them. [`Catalog`] combines the
 //! listings of all locations, decides which states can be restored, and builds the snapshot of any
 //! of them. [`Backlog`] turns watch events into deltas, [`evaluate`] applies the retention rules,
-//! [`Refill`] repairs a directory from other copies, and [`Uploader`] copies files to an object
-//! store.
+//! and [`reconcile`] decides which files each location gets and loses.
 //!
 //! The crate starts no tasks and reads a clock only in the [`Meter`]. All I/O blocks, so async callers
 //! use a blocking thread. Most operations return [`std::io::Error`]: `InvalidData` means that a file is
@@ -18,6 +17,9 @@ pub mod budget;
 mod catalog;
 mod chain;
 mod compose;
+mod contradicted;
+mod copy;
+mod damage;
 mod deletion;
 mod delta;
 #[cfg(test)]
@@ -40,20 +42,22 @@ mod live_keys;
 mod log_tail;
 mod loss;
 mod manifest;
+mod merge;
 mod meter;
 mod packed_delta;
 mod packing;
 mod polled;
-mod repair;
+pub mod reconcile;
 mod replay;
 mod retention;
 mod scratch;
 mod snapshot;
 mod snapshot_use;
 mod store;
-mod upload;
+mod store_listing;
 mod usage;
 mod v2_keys;
+mod withdrawal;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
 pub use backlog::{Backlog, BacklogError, PendingDelta, RevisionTooLarge, leases_of};
@@ -64,13 +68,16 @@ pub use catalog::{
 };
 pub use chain::runs;
 pub use compose::{Base, History, Leases};
+pub use contradicted::Contradicted;
+pub use copy::{Limits, Stage, Transfer};
+pub use damage::ScrubReport;
 pub use deletion::{Deletion, Reason, StillNeeded};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
 pub use directory::{Directory, ListedDirectory};
 pub use free_space::{WatchedDisk, require_free_space};
 pub use id::{BackupId, IdError, find};
-pub use inventory::{FileId, Inventory, ListedLocation};
+pub use inventory::{Change, FileId, Inventory, ListedLocation};
 pub use job_record::{EpochCause, IncludedFiles, JobRecord};
 pub use key_sample::KeySample;
 pub use keyring::{
@@ -87,7 +94,6 @@ pub use manifest::{Content, Manifest, UnmanagedCluster, Verified};
 pub use meter::Meter;
 pub use packed_delta::PackedDelta;
 pub use polled::PolledDirectory;
-pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys, snapshot_keys};
 pub use retention::{
     Candidate, Evaluated, RetentionVerdict, evaluate, expired_before, expiring, rules_for,
@@ -102,7 +108,7 @@ pub use store::{
     BINARY_BYTES_MAX, Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, binary_digest, cluster_of,
     has_vanished, if_found, stores_at, stores_below, stores_in,
 };
-pub use upload::{PartJob, PartOutcome, Step, Uploaded, Uploader};
+pub use store_listing::{Depth, first_loss};
 pub use usage::{
     KeyUsage, RevisionGap, UsageCounts, UsageOrder, UsagePeriod, UsageQuery, UsageRow,
     snapshot_usage,

@@ -44,9 +44,7 @@ impl PolledDirectory {
         store: Store,
         now: Instant,
     ) -> io::Result<(ListedLocation, Vec<Option<SystemTime>>)> {
-        if self.update(&store, now).is_none() {
-            self.list(&store, now)?;
-        }
+        self.refresh(&store, now)?;
         let mut backups = Vec::new();
         for id in ids(&self.others).into_iter().rev() {
             backups.extend(store.backup(id, &self.others)?);
@@ -54,6 +52,16 @@ impl PolledDirectory {
         let (deltas, modified) =
             self.deltas.iter().map(|(id, (bytes, modified))| ((*id, *bytes), *modified)).unzip();
         Ok((ListedLocation::from_parts(store, backups, deltas, &self.others), modified))
+    }
+
+    /// Like [`Self::poll`], for the deltas and their sizes alone.
+    pub fn deltas(&mut self, store: &Store, now: Instant) -> io::Result<Vec<(DeltaId, u64)>> {
+        self.refresh(store, now)?;
+        Ok(self.deltas.iter().map(|(id, (bytes, _))| (*id, *bytes)).collect())
+    }
+
+    fn refresh(&mut self, store: &Store, now: Instant) -> io::Result<()> {
+        self.update(store, now).map_or_else(|| self.list(store, now), Ok)
     }
 
     /// Applies the notifications. `None` if a full listing is needed.

@@ -128,7 +128,7 @@ pub fn evaluate(
         *verdict = RetentionVerdict::Keep(vec!["latest confirmed by a second member"]);
     }
     keep_delta_bases(&mut backups, deltas, &desired.keep, now_s);
-    let mut deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);
+    let mut deltas = evaluate_deltas(deltas, &backups, &desired.keep, trusted, now_s);
     // Pins come last, or an old pinned backup would keep all the deltas after it.
     for (_, verdict) in backups.iter_mut().filter(|(it, _)| pinned.contains(&it.id)) {
         match verdict {
@@ -310,7 +310,7 @@ fn evaluate_deltas(
     deltas: &[(DeltaId, u64)],
     evaluated: &[(Candidate, RetentionVerdict)],
     rules: &Retention,
-    verifies: bool,
+    trusted: Option<BackupId>,
     now_s: u64,
 ) -> Vec<(DeltaId, &'static str)> {
     let kept = evaluated.iter().filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
@@ -318,8 +318,7 @@ fn evaluate_deltas(
     let newest = |is_meant: &dyn Fn(&Candidate) -> bool| {
         kept.iter().filter(|it| is_meant(it)).map(|it| it.id).max()
     };
-    let verified = newest(&|it| it.is_verified).filter(|_| verifies);
-    let Some(last) = verified.or_else(|| newest(&|_| true)) else { return Vec::new() };
+    let Some(last) = trusted.or_else(|| newest(&|_| true)) else { return Vec::new() };
     // The oldest restorable time needs the backup before it.
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
     let first = newest(&|it| it.id.at_s <= oldest);

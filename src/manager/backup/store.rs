@@ -20,20 +20,19 @@ mod tests;
 mod unmanaged;
 
 pub use binaries::{BINARY_BYTES_MAX, binary_digest};
-pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
+pub(crate) use deltas::{DAMAGED, deltas_in, quarantined_in, set_aside_in};
 pub use discover::{stores_at, stores_below, stores_in};
 pub use documents::Backup;
 pub(crate) use downloads::Cache;
 pub(crate) use files::NOT_READ_BACK;
 pub use files::if_found;
 pub use names::cluster_of;
-pub(crate) use names::{id_of, ids, was_tried};
+pub(crate) use names::{MANIFEST, PART, VERIFIED, id_of, ids};
 pub use remote::{CHUNK_BYTES, RemoteFiles};
 pub use root::has_vanished;
 pub use survey::Survey;
 
 use std::{
-    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -41,13 +40,12 @@ use std::{
 use base::limits::DISK_RESERVE;
 use bucket::Bucket;
 use disk::Disk;
-use parking_lot::Mutex;
 
 use self::names::dir_name;
-use crate::{delta::DeltaId, free_space::WatchedDisk, keyring::Keyring, meter::Meter};
+use crate::{free_space::WatchedDisk, keyring::Keyring, meter::Meter};
 
-/// One cluster's backups in one location. Backups are written to directories, and an
-/// [`crate::Uploader`] copies them to object stores.
+/// One cluster's backups in one location. Backups are written to directories, and a
+/// [`crate::Transfer`] copies them to other locations.
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
@@ -60,8 +58,6 @@ pub struct Store {
     downloads: Option<Arc<downloads::Downloads>>,
     pub(crate) meter: Meter,
     keyring: Keyring,
-    /// Deltas that compress to a small file but were found too large to merge.
-    unmergeable: Arc<Mutex<BTreeSet<DeltaId>>>,
 }
 
 impl Store {
@@ -96,10 +92,23 @@ impl Store {
         self.bucket.is_none() && self.remote.is_none()
     }
 
+    /// Whether it is in an object store, even one that is read through an agent.
+    #[must_use]
+    pub fn is_object_store(&self) -> bool {
+        self.remote.as_ref().map_or(self.bucket.is_some(), |it| it.is_object_store())
+    }
+
+    /// Names it in a message. A local directory gets the name of its `host`.
+    #[must_use]
+    pub fn name_on(&self, host: Option<&str>) -> String {
+        let host = host.filter(|_| self.is_local()).map_or_default(|it| format!("{it}:"));
+        format!("{host}{}", self.dir.display())
+    }
+
     fn in_dir(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
-        let (keyring, unmergeable) = (Keyring::default(), Arc::default());
+        let keyring = Keyring::default();
         let (meter, root, downloads) = (Meter::default(), root::Root::default(), None);
-        Self { disk, dir, root, bucket: None, remote: None, downloads, meter, keyring, unmergeable }
+        Self { disk, dir, root, bucket: None, remote: None, downloads, meter, keyring }
     }
 
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {

@@ -35,7 +35,7 @@ const RANGE_REVISIONS: i64 = 100_000;
 pub struct Conflict {
     pub revision: i64,
     /// Each delta with its directory or URL.
-    files: [(PathBuf, DeltaId); 2],
+    pub(crate) files: [(PathBuf, DeltaId); 2],
 }
 
 /// The results of earlier comparisons.
@@ -51,6 +51,19 @@ pub(super) struct Compared {
 pub(crate) type DeltaCopy = (usize, DeltaId);
 
 impl Conflict {
+    pub(crate) const fn epoch(&self) -> u64 {
+        self.files[0].1.end.epoch
+    }
+
+    /// The first sentence of its description, without the advice.
+    pub(crate) fn summary(&self) -> String {
+        let [one, other] = self.files.each_ref().map(|(path, id)| path.join(id.to_string()));
+        let (revision, one, other) = (self.revision, one.display(), other.display());
+        format!(
+            "deltas disagree about revision {revision}: {one} and {other} hold different writes"
+        )
+    }
+
     /// The last revision that both deltas contain.
     pub(crate) fn last_shared(&self) -> i64 {
         let [(_, one), (_, other)] = &self.files;
@@ -60,13 +73,10 @@ impl Conflict {
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [one, other] = self.files.each_ref().map(|(path, id)| path.join(id.to_string()));
         write!(
             f,
-            "deltas disagree about revision {}: {} and {} hold different writes. One was probably recorded from a corrupt member, usually the one on its own host; `etcd-manager events` names outvoted members. Move the wrong file out of its directory or object store, then try again",
-            self.revision,
-            one.display(),
-            other.display()
+            "{}. One was probably recorded from a corrupt member, usually the one on its own host; `etcd-manager events` names outvoted members. Move the wrong file out of its directory or object store, then try again",
+            self.summary()
         )
     }
 }

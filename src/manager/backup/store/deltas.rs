@@ -11,24 +11,21 @@ use disk::Open;
 
 use super::{NOT_READ_BACK, Store};
 use crate::{
-    chain::{SMALL_BYTES, to_merge},
     delta::{DeltaId, Position},
     delta_stream::{DeltaStream, Item, TimeSpan, describe},
     id::BackupId,
     keyring::NO_KEY,
-    packed_delta::{PackedDelta, Packer},
+    packed_delta::PackedDelta,
     packing::{read_back, write_synced},
     snapshot::damaged,
 };
 
 /// The prefix of an unfinished delta. The writing host and a counter follow.
 const PART: &str = "delta.part-";
-/// A merge reads no further delta once it has this much uncompressed content.
-const MERGED_BYTES_MAX: u64 = 8 << 20;
 /// Replaces the extension `zst` or `age` of a delta that does not lead to the next backup.
 const WRONG: &str = "wrong";
 /// Appended to the name of a delta that fails its checksum.
-const DAMAGED: &str = ".damaged";
+pub(crate) const DAMAGED: &str = ".damaged";
 
 /// The deltas among these files, the earliest state first.
 pub(crate) fn deltas_in(files: &BTreeMap<String, u64>) -> BTreeMap<DeltaId, u64> {
@@ -122,35 +119,22 @@ impl Store {
         self.invalidate_file(&name)
     }
 
-    pub(crate) fn remove_quarantined(&self, id: DeltaId) -> io::Result<()> {
-        self.remove_file(&format!("{id}{DAMAGED}"))
-    }
-
     /// Stores the revisions of `delta` that follow the last stored delta. `host` distinguishes the
     /// temporary files of several writers.
-    /// `listed` is a current listing of the deltas, if the caller has one. Returns all deltas, for
-    /// [`Store::merge_among`].
+    /// `listed` is a current listing of the deltas.
     ///
     /// # Errors
     /// Also fails if the directory does not exist, because a backup must come first.
-    pub(crate) fn add_and_list(
+    pub(crate) fn append_delta(
         &self,
         delta: PackedDelta,
         host: &str,
-        listed: Option<Vec<(DeltaId, u64)>>,
-    ) -> io::Result<BTreeMap<DeltaId, u64>> {
-        let mut known = match listed {
-            Some(listed) => listed.into_iter().collect(),
-            None => deltas_in(&self.files()?),
-        };
-        let last = known.keys().rfind(|id| id.end.epoch == delta.id().end.epoch);
+        listed: &[(DeltaId, u64)],
+    ) -> io::Result<()> {
+        let last = listed.iter().rfind(|(id, _)| id.end.epoch == delta.id().end.epoch);
         // Other hosts may write to a shared directory.
-        if let Some(new) =
-            delta.between(last.map_or(i64::MIN, |last| last.end.revision), i64::MAX)?
-        {
-            known.extend([self.write_packed(&new, host)?]);
-        }
-        Ok(known)
+        let new = delta.between(last.map_or(i64::MIN, |(last, _)| last.end.revision), i64::MAX)?;
+        new.map_or(Ok(()), |new| self.write_packed(&new, host).map(drop))
     }
 
     /// Writes a delta with this store's keys. Returns its name and stored size.
@@ -194,60 +178,6 @@ impl Store {
         left.into_iter().try_for_each(|item| self.disk.remove_file(&item.path))
     }
 
-    /// Merges small deltas into one file, if there are enough of them. `known` lists the deltas, and
-    /// is updated.
-    ///
-    /// # Errors
-    /// A delta is damaged or does not continue the previous one. No revision is lost, but some may
-    /// be stored twice.
-    pub(crate) fn merge_among(
-        &self,
-        known: &mut BTreeMap<DeltaId, u64>,
-        host: &str,
-    ) -> io::Result<()> {
-        // Without a key, encrypted deltas cannot be read and must stay encrypted.
-        let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
-        let mut deltas: Vec<_> =
-            known.iter().map(|(id, bytes)| (*id, *bytes)).filter(is_open).collect();
-        {
-            let mut unmergeable = self.unmergeable.lock();
-            unmergeable.retain(|id| known.contains_key(id));
-            let large = deltas.iter_mut().filter(|(id, _)| unmergeable.contains(id));
-            large.for_each(|(_, bytes)| *bytes = SMALL_BYTES);
-        }
-        let (mut merged, mut bytes, mut replaced) = (None::<Packer>, 0, Vec::new());
-        for (id, _) in to_merge(&deltas) {
-            if bytes > MERGED_BYTES_MAX && replaced.len() > 1 {
-                break;
-            }
-            // The stored size is no limit: repetitive values compress a thousandfold.
-            let delta = self.load_delta(*id)?;
-            if delta.bytes() >= SMALL_BYTES {
-                self.unmergeable.lock().insert(*id);
-                break;
-            }
-            bytes += delta.bytes();
-            replaced.push(*id);
-            // A delta that starts no later than the merged one contains all of it.
-            let packer = match &mut merged {
-                Some(packer) if packer.after().revision < id.after => packer,
-                merged => merged.insert(Packer::new(delta.position_at(id.after)?)?),
-            };
-            if id.end.revision > packer.end().revision {
-                let gap = || damaged(format!("{id} does not continue the previous delta"));
-                delta.following(packer.end())?.ok_or_else(gap)?.copy_to(packer, i64::MAX)?;
-            }
-        }
-        let (Some(merged), [first, _, ..]) = (merged, &*replaced) else { return Ok(()) };
-        let (name, bytes) = self.write_packed(&merged.finish(first.end.epoch)?, host)?;
-        known.insert(name, bytes);
-        for id in replaced.into_iter().filter(|id| *id != name) {
-            self.remove_delta(id)?;
-            known.remove(&id);
-        }
-        Ok(())
-    }
-
     /// Renames the deltas between two backups so that they are no longer used. Called when they do
     /// not lead from the first backup to the second.
     pub(crate) fn set_deltas_aside(&self, after: BackupId, until: BackupId) -> io::Result<()> {
@@ -263,10 +193,6 @@ impl Store {
     pub(crate) fn set_delta_aside(&self, id: DeltaId) -> io::Result<()> {
         let path = self.path(&id.to_string())?;
         self.disk.rename(&path, &path.with_extension(WRONG))
-    }
-
-    pub(crate) fn remove_delta(&self, id: DeltaId) -> io::Result<()> {
-        self.remove_file(&id.to_string())
     }
 
     /// Returns the positions from which recording can continue in the newest epoch: the end of the

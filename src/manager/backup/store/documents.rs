@@ -47,6 +47,15 @@ impl Backup {
         }
     }
 
+    /// This copy with a verification result, unless it has passed before.
+    pub(crate) fn with_result(self, result: &Verified) -> Self {
+        match result.fault.clone() {
+            _ if self.verified.is_some() => self,
+            None => Self { verified: Some(result.clone()), ..self },
+            fault => Self { fault, differs_from_cluster: result.is_mismatch(), ..self },
+        }
+    }
+
     /// The manifest, unless the copy is known to be damaged.
     #[must_use]
     pub fn whole(&self) -> Option<&Manifest> {
@@ -71,7 +80,7 @@ impl Backup {
 
 impl Store {
     /// The names and sizes of the files that belong to backups, excluding deltas.
-    pub(super) fn names(&self) -> io::Result<BTreeMap<String, u64>> {
+    pub(crate) fn names(&self) -> io::Result<BTreeMap<String, u64>> {
         let mut files = self.files()?;
         files.retain(|name, _| id_of(name).is_some());
         Ok(files)
@@ -103,6 +112,11 @@ impl Store {
         // List first, so that an unreadable directory is an error and not a damaged backup.
         let names = if self.bucket.is_some() { BTreeMap::new() } else { self.names()? };
         self.backup(id, &names)
+    }
+
+    /// Whether a backup is known not to exist. This takes a single request.
+    pub(crate) fn lacks_manifest(&self, id: BackupId) -> bool {
+        matches!(self.file_size(&format!("{id}{MANIFEST}")), Ok(None))
     }
 
     /// Reads a backup's documents. `listed` only saves a call: if it disagrees with the manifest,

@@ -112,18 +112,22 @@ impl Store {
         })
     }
 
-    /// Up to [`CHUNK_BYTES`] of a snapshot or delta, for another host.
+    /// A piece of a snapshot or delta: up to `length` bytes, and up to [`CHUNK_BYTES`]. An agent of
+    /// release 1.3 ignores `length`.
     ///
     /// # Errors
     /// `InvalidInput` for any other name.
-    pub fn read_chunk(&self, name: &str, offset: u64) -> io::Result<Bytes> {
+    pub fn read_chunk(&self, name: &str, offset: u64, length: usize) -> io::Result<Bytes> {
         if name.contains('/') || id_of(name).is_none() && name.parse::<DeltaId>().is_err() {
             let text = format!("{name:?} is not the name of a backup file");
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
+        if let Some(remote) = &self.remote {
+            return remote.read(name, offset, length);
+        }
         let size = self.file_size(name)?.ok_or(ErrorKind::NotFound)?;
-        let length = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let length = length.min(CHUNK_BYTES);
+        let left = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let length = left.min(length).min(CHUNK_BYTES);
         match &self.bucket {
             _ if length == 0 => Ok(Bytes::new()),
             Some(bucket) => {

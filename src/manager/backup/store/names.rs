@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::BackupId;
 
-pub(super) const MANIFEST: &str = ".json";
-pub(super) const VERIFIED: &str = ".verified.json";
+pub(crate) const MANIFEST: &str = ".json";
+pub(crate) const VERIFIED: &str = ".verified.json";
 pub(super) const INCLUDED: &str = ".files.tar.age";
 /// Marks an unfinished file. The name of the writing host follows.
-pub(super) const PART: &str = ".part-";
+pub(crate) const PART: &str = ".part-";
 /// The number of UUID digits that distinguish clusters with the same name.
 const UUID_DIGITS: usize = 8;
 
@@ -28,11 +28,6 @@ pub(super) fn dir_name(cluster: &str, uuid: &str) -> String {
 /// The backups that have a manifest.
 pub(crate) fn ids(names: &BTreeMap<String, u64>) -> BTreeSet<BackupId> {
     names.keys().filter_map(|name| name.strip_suffix(MANIFEST)?.parse().ok()).collect()
-}
-
-/// Whether a backup has a verification result, good or bad.
-pub(crate) fn was_tried(names: &BTreeMap<String, u64>, id: BackupId) -> bool {
-    names.contains_key(&format!("{id}{VERIFIED}"))
 }
 
 /// The backup that a file belongs to.

@@ -30,8 +30,8 @@ pub trait RemoteFiles: Debug + Send + Sync {
     /// Lists the names and sizes of the deltas.
     fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>>;
 
-    /// Reads up to [`CHUNK_BYTES`] of a file.
-    fn read(&self, name: &str, offset: u64) -> io::Result<Bytes>;
+    /// See [`crate::Store::read_chunk`].
+    fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Bytes>;
 
     /// The host's [`crate::Store::digest`]. After `None`, the caller reads the files itself.
     fn digest(&self, range: RevisionRange) -> Option<Digest>;
@@ -59,7 +59,7 @@ impl Download {
 
     fn fetch(&mut self) -> io::Result<()> {
         if let Some(offset) = self.next {
-            self.chunk = self.files.read(&self.name, offset)?;
+            self.chunk = self.files.read(&self.name, offset, CHUNK_BYTES)?;
             self.next = (self.chunk.len() >= CHUNK_BYTES).then(|| offset + self.chunk.len() as u64);
         }
         Ok(())

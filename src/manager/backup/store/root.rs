@@ -57,6 +57,11 @@ impl Store {
         self
     }
 
+    /// Whether the two come from one handle, and have the same keys.
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.root.was_seen, &other.root.was_seen) && self.keyring == other.keyring
+    }
+
     /// Whether the directory exists. It does not before its first use.
     ///
     /// # Errors
@@ -140,7 +145,7 @@ mod tests {
             let delta = other.load_delta(other.deltas().unwrap()[0].0).unwrap();
             let results = [
                 store.put("/scratch/base".as_ref(), manifest.clone(), "h").map(drop),
-                store.add_and_list(delta, "h", None).map(drop),
+                store.append_delta(delta, "h", &[]),
                 store.write_binary("/etcd".as_ref(), vec![1], "h"),
                 store.create_below("kits"),
                 free_space(&disk, store.dir()).map(drop),

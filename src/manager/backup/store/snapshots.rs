@@ -1,29 +1,21 @@
 //! Writes, reads and deletes the snapshot files of backups, in an order that is safe against crashes.
 
 use std::{
-    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
 
 use disk::{Cursor, DiskFile, Open};
 
-use super::{
-    Store,
-    names::{MANIFEST, PART, VERIFIED, id_of},
-};
+use super::{Store, names::PART};
 use crate::{
     delta::Position,
     id::BackupId,
-    keyring::ENCRYPTED,
     manifest::{Manifest, PACKED, SCHEMA, SCHEMA_ENCRYPTED, SCHEMA_V2},
     packing::{check_stored, pack, unpack},
     scratch::Scratch,
     snapshot::has_writes,
 };
-
-/// Files left by a crash are deleted once they are this much older than the newest backup.
-pub(super) const LEFT_OVER_S: u64 = 24 * 60 * 60;
 
 impl Store {
     /// Compresses a snapshot file into the directory, reads it back and writes its manifest.
@@ -133,33 +125,5 @@ impl Store {
         let file = scratch.file()?;
         unpack(self.snapshot_reader(manifest)?, manifest, &self.keyring, Some(&*file))?;
         has_writes(file, positions)
-    }
-
-    /// Deletes a backup. The manifest goes first, so a crash cannot leave a backup without data.
-    pub(crate) fn remove(&self, id: BackupId) -> io::Result<()> {
-        let endings = [MANIFEST, VERIFIED, PACKED, &format!("{PACKED}{ENCRYPTED}")];
-        endings.iter().try_for_each(|ending| self.remove_file(&format!("{id}{ending}")))
-    }
-
-    /// Removes files that a crash left behind while a backup was being written or deleted.
-    pub(crate) fn clear(&self) -> io::Result<()> {
-        self.clear_among(&self.names()?)
-    }
-
-    /// Like [`Store::clear`], with an earlier listing.
-    pub(crate) fn clear_among(&self, names: &BTreeMap<String, u64>) -> io::Result<()> {
-        let whole = |id: BackupId| names.contains_key(&format!("{id}{MANIFEST}"));
-        let ids = names.keys().filter_map(|name| id_of(name));
-        let newest = ids.filter(|id| whole(*id)).map(|id| id.at_s).max().unwrap_or_default();
-        for (id, name) in names.keys().filter_map(|name| Some((id_of(name)?, name))) {
-            // The listing may be stale, so check for the manifest directly.
-            let is_left = id.at_s + LEFT_OVER_S < newest
-                && (name.contains(PART)
-                    || !whole(id) && self.file_size(&format!("{id}{MANIFEST}"))?.is_none());
-            if is_left {
-                self.remove_file(name)?;
-            }
-        }
-        Ok(())
     }
 }

@@ -178,7 +178,7 @@ impl Workspace {
 
     /// The delta needs no TTLs, because a merge replaces all leases.
     pub(super) fn add(&self, delta: PendingDelta) -> io::Result<()> {
-        self.deltas.add_and_list(delta.pack(EPOCH, |_| UNKNOWN_TTL)?, WRITER, None).map(drop)
+        self.deltas.append_delta(delta.pack(EPOCH, |_| UNKNOWN_TTL)?, WRITER, &self.deltas.deltas()?)
     }
 
     /// Merges the deltas up to `until` into the copy, which is at `position`, and replaces its leases.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use backup::{
-    Backup, BackupId, Deletion, Directory, FileId, Keyring, Manifest, Reason, Store, Uploader,
+    Backup, BackupId, Deletion, Directory, FileId, Keyring, Manifest, Limits, Reason, Stage, Store, Transfer,
     Verified,
 };
 use bucket::StoreError;
@@ -207,13 +207,18 @@ impl<'a> Destination<'a> {
         if let Some(archive) = included {
             retries.run(|| store.put_included(id, archive))?;
         }
-        local.put(snapshot, draft, name)?;
+        let staged = local.put(snapshot, draft, name)?;
         if store.is_local() {
             // This record only feeds a warning, so its failure must not cost the backup.
             store.store().registered_in(&self.writer.dir).remember().unwrap_or_default();
         } else {
-            let mut uploader = Uploader::new(store.clone(), None, checkpoint.clone());
-            while retries.run(|| uploader.step(std::slice::from_ref(local), id.at_s))?.has_more {}
+            let mut upload = Transfer::new(local.store(), store, staged, checkpoint.clone(), Limits::default());
+            while matches!(upload.stage(), Stage::New | Stage::Sending) {
+                retries.run(|| upload.step())?;
+            }
+            if matches!(upload.stage(), Stage::Complete) {
+                retries.run(|| upload.install(None))?;
+            }
         }
         retries.run(|| {
             let missing =

@@ -4,26 +4,20 @@
 use std::{
     io::{self, ErrorKind, Sink, Write},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
-use base::shown_bytes;
 use bucket::{Bucket, PART_BYTES, Refusal};
-use bytes::Bytes;
-use disk::DiskFile;
 use serde::{Deserialize, Serialize};
 
-use super::directories::Directories;
+use super::source::Source;
 use crate::{
     manifest::Manifest,
-    meter::Meter,
     packing::Hashed,
-    snapshot::damaged,
     store::{NOT_READ_BACK, Store, if_found},
 };
 
 /// An upload starts over after this many consecutive failures, because stores report a dropped
-/// upload in many different ways. An outage does not count: its steps fail before they get here.
+/// upload in many different ways. An outage does not count.
 const FAILURES_MAX: u32 = 5;
 
 /// A multipart upload in progress. See docs/on-disk.md.
@@ -48,11 +42,8 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub(super) struct Transfer {
+pub(super) struct Upload {
     manifest: Manifest,
-    /// Kept open, so that a slow upload finishes even if the local file is pruned.
-    file: Arc<dyn DiskFile>,
-    from: Store,
     to: Store,
     bucket: Bucket,
     key: String,
@@ -63,42 +54,24 @@ pub(super) struct Transfer {
     is_adopted: bool,
 }
 
-impl Transfer {
-    /// Starts an upload. An upload in the checkpoint is resumed if it is of the same file, and
-    /// aborted otherwise. Fails with `InvalidData` if the local file is damaged.
-    pub(super) fn begin(
-        directories: &mut Directories,
-        from: &Store,
-        to: &Store,
-        manifest: Manifest,
-        checkpoint: &Path,
-    ) -> io::Result<Self> {
-        let (name, bucket) = (manifest.file_name(), to.bucket().ok_or(ErrorKind::Unsupported)?);
-        let (opened, key) = (manifest.clone(), bucket.key(&name));
-        let (length, file) = directories.call(from, 0, move |from| {
-            let file: Arc<dyn DiskFile> = from.open(&opened)?.into();
-            Ok((file.len()?, file))
-        })?;
+impl Upload {
+    /// An upload in the checkpoint is resumed if it is of the same file, and aborted otherwise. The
+    /// source is checked first, because a write-once store would keep a damaged object.
+    pub(super) fn start(source: &Source, to: &Store, checkpoint: &Path) -> io::Result<Self> {
+        let (manifest, bucket) =
+            (source.manifest.clone(), to.bucket().ok_or(ErrorKind::Unsupported)?.clone());
         let mut stored = Hashed::new(io::sink());
-        while stored.bytes < length {
-            let part = read_part(directories, from, file.clone(), stored.bytes, length)?;
-            stored.write_all(&part)?;
+        while stored.bytes < manifest.stored.bytes {
+            stored.write_all(&source.read(stored.bytes, PART_BYTES)?)?;
         }
-        if stored.content() != manifest.stored {
-            return Err(damaged(format!(
-                "{} is damaged: the file's checksum does not match its manifest",
-                manifest.id
-            )));
-        }
+        source.require(&stored.content())?;
         // Without a readable checkpoint, the upload starts over.
         let noted = disk::read_checked(&*to.disk, checkpoint).ok().flatten();
         let noted = noted.and_then(|content| serde_json::from_slice::<Checkpoint>(&content).ok());
-        let (bucket, checkpoint) = (bucket.clone(), checkpoint.to_owned());
-        let (from, to) = (from.clone(), to.clone());
+        let (key, to, checkpoint) =
+            (bucket.key(&manifest.file_name()), to.clone(), checkpoint.to_owned());
         let mut new = Self {
             manifest,
-            file,
-            from,
             to,
             bucket,
             key,
@@ -117,6 +90,7 @@ impl Transfer {
         Ok(new)
     }
 
+    /// The manifest of the object, whose bytes differ from the source's if it was adopted.
     pub(super) const fn manifest(&self) -> &Manifest {
         &self.manifest
     }
@@ -126,50 +100,49 @@ impl Transfer {
         matches!(self.phase, Phase::Done)
     }
 
-    /// Whether its first request has failed repeatedly.
-    pub(super) const fn cannot_start(&self) -> bool {
-        matches!(self.phase, Phase::New) && self.failures > 1
-    }
-
+    /// A later backup must not wait for one whose first request keeps failing.
     pub(super) const fn is_abandoned(&self) -> bool {
         matches!(self.phase, Phase::Abandoned)
+            || matches!(self.phase, Phase::New) && self.failures > 1
     }
 
-    pub(super) fn progress(&self, meter: &Meter) -> String {
+    /// What it is doing, and how many bytes of that are done.
+    pub(super) fn progress(&self) -> (&'static str, u64) {
         let total = self.manifest.stored.bytes;
-        let (bytes, what) = match &self.phase {
-            Phase::New | Phase::Abandoned => (0, "sent"),
-            Phase::Sending(started) => (total.min(started.parts.len() as u64 * PART_BYTES), "sent"),
-            Phase::ReadingBack(read) => (read.bytes, "read back"),
-            Phase::Done => (total, "read back"),
-        };
-        progress(&self.manifest, bytes, what, meter)
+        match &self.phase {
+            Phase::New | Phase::Abandoned => ("sent", 0),
+            Phase::Sending(started) => ("sent", total.min(started.parts.len() as u64 * PART_BYTES)),
+            Phase::ReadingBack(read) => ("read back", read.bytes),
+            Phase::Done => ("read back", total),
+        }
     }
 
     /// Sends or reads back one part. Returns the bytes transferred.
-    pub(super) fn step(&mut self, directories: &mut Directories) -> io::Result<u64> {
+    pub(super) fn step(&mut self, source: &Source) -> io::Result<u64> {
         if self.is_superseded()? {
-            if let Phase::Sending(started) = std::mem::replace(&mut self.phase, Phase::Abandoned) {
-                self.abort(&started)?;
-            }
-            return Ok(0);
+            return self.abandon().map(|()| 0);
         }
-        let done = self.try_step(directories).or_else(|error| self.adopt(error).map(|()| 0));
-        if done.is_err() && directories.is_hung(&self.from) {
-            // The checkpoint stays, so that an identical copy in another directory resumes the upload.
-            self.phase = Phase::Abandoned;
-        }
+        let done = self.try_step(source).or_else(|error| self.adopt(error).map(|()| 0));
+        let is_outage =
+            || self.to.find(self.manifest.id).is_err_and(|it| Refusal::of(&it).is_none());
         self.failures = match &done {
             Ok(_) => 0,
-            Err(error) if error.kind() == ErrorKind::NotFound => FAILURES_MAX,
-            Err(_) => self.failures + 1,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
+                FAILURES_MAX
+            }
+            Err(_) => self.failures + u32::from(!is_outage()),
         };
-        if self.failures >= FAILURES_MAX
-            && let Phase::Sending(started) = std::mem::replace(&mut self.phase, Phase::Abandoned)
-        {
-            self.abort(&started)?;
+        if self.failures >= FAILURES_MAX {
+            self.abandon()?;
         }
         done
+    }
+
+    pub(super) fn abandon(&mut self) -> io::Result<()> {
+        match std::mem::replace(&mut self.phase, Phase::Abandoned) {
+            Phase::Sending(started) => self.abort(&started),
+            _ => Ok(()),
+        }
     }
 
     /// Continues with the object of an interrupted upload if the store refuses to replace it.
@@ -205,10 +178,10 @@ impl Transfer {
         }
     }
 
-    fn try_step(&mut self, directories: &mut Directories) -> io::Result<u64> {
+    fn try_step(&mut self, source: &Source) -> io::Result<u64> {
         let (objects, key, total) = (self.bucket.objects(), &self.key, self.manifest.stored.bytes);
         let part_at = |at: u64| at..total.min(at + PART_BYTES);
-        let mut read = |at: u64| read_part(directories, &self.from, self.file.clone(), at, total);
+        let read = |at: u64| source.read(at, PART_BYTES);
         match &mut self.phase {
             Phase::New if total <= PART_BYTES => {
                 objects.put(key, read(0)?)?;
@@ -275,34 +248,4 @@ impl Transfer {
         self.bucket.objects().abort_upload(&started.key, &started.upload).unwrap_or_default();
         if_found(self.to.disk.remove_file(&self.checkpoint)).map(drop)
     }
-}
-
-pub(super) fn progress(
-    manifest: &Manifest,
-    bytes: u64,
-    what: &'static str,
-    meter: &Meter,
-) -> String {
-    let (id, total) = (manifest.id, manifest.stored.bytes);
-    meter.set(what, bytes, total);
-    let detail = meter.describe().unwrap_or_else(|| format!("{what}: {}", shown_bytes(total)));
-    format!("{id}: {detail}")
-}
-
-/// Reads the part at offset `at` of a file in `dir` that has `total` bytes.
-fn read_part(
-    directories: &mut Directories,
-    dir: &Store,
-    file: Arc<dyn DiskFile>,
-    at: u64,
-    total: u64,
-) -> io::Result<Bytes> {
-    let bytes = PART_BYTES.min(total - at);
-    directories.call(dir, bytes, move |_| {
-        let mut part = vec![0; usize::try_from(bytes).map_err(io::Error::other)?];
-        if file.read_at(&mut part, at)? < part.len() {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-        Ok(part.into())
-    })
 }

@@ -6,9 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backup::{FileId, ListedLocation};
-use disk::Disk;
-use tokio::time::Instant;
+use crate::inventory::{FileId, ListedLocation};
 
 /// Every file is read at least this often, as far as the rate allows.
 const PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
@@ -22,7 +20,7 @@ const SMALL_BYTES: u64 = 1 << 20;
 
 /// The size and modification time of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub struct Stamp {
     pub(super) bytes: u64,
     modified: Option<SystemTime>,
 }
@@ -31,13 +29,12 @@ pub(super) struct Stamp {
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
     /// The files in order, and when each was last read. `None` until the first listing.
-    files: Option<Vec<(FileId, Stamp, Option<Instant>)>>,
-    paused_until: Option<Instant>,
+    files: Option<Vec<(FileId, Stamp, Option<Duration>)>>,
+    paused_until: Option<Duration>,
 }
 
 /// The stamps of all files that are not known to be damaged. `modified` has the times of the deltas.
 pub(super) fn stamps(
-    disk: &dyn Disk,
     source: &ListedLocation,
     modified: Vec<Option<SystemTime>>,
 ) -> io::Result<BTreeMap<FileId, Stamp>> {
@@ -48,7 +45,7 @@ pub(super) fn stamps(
         .map(|(&(id, bytes), modified)| (FileId::Delta(id), Stamp { bytes, modified }))
         .collect();
     for (file, name) in backups {
-        match disk.attributes(&source.store.dir().join(name)) {
+        match source.store.disk.attributes(&source.store.dir().join(name)) {
             Ok(it) => stamps.insert(file, Stamp { bytes: it.len, modified: it.modified }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
@@ -58,8 +55,14 @@ pub(super) fn stamps(
 }
 
 impl Scrub {
-    /// Returns the files to read now, and counts them as read: all that were modified, small new ones, and those whose turn it is.
-    pub(super) fn due(&mut self, stamps: &BTreeMap<FileId, Stamp>, now: Instant) -> Vec<FileId> {
+    /// Returns the files to read now, and counts them as read: all that were modified, small new ones,
+    /// and those whose turn it is if the directory `is_idle`.
+    pub(super) fn due(
+        &mut self,
+        stamps: &BTreeMap<FileId, Stamp>,
+        now: Duration,
+        is_idle: bool,
+    ) -> Vec<FileId> {
         let mut before = self.files.take().map(|files| files.into_iter().peekable());
         let (mut files, mut due) = (Vec::with_capacity(stamps.len()), Vec::new());
         for (file, stamp) in stamps {
@@ -77,7 +80,7 @@ impl Scrub {
             };
             files.push((*file, *stamp, read_at));
         }
-        if self.paused_until.is_none_or(|until| until <= now) {
+        if is_idle && self.paused_until.is_none_or(|until| until <= now) {
             let mut routine: Vec<_> = files.iter_mut().rev().collect();
             routine.retain(|(_, _, read_at)| read_at.is_none_or(|at| at + PERIOD <= now));
             routine.sort_by_key(|(_, _, read_at)| *read_at);
