@@ -23,6 +23,7 @@ use futures::TryStreamExt as _;
 use object_store::{
     GetOptions, ObjectStore, ObjectStoreExt as _, PutPayload,
     azure::AzureConfigKey,
+    client::{HttpError, HttpErrorKind},
     list::{PaginatedListOptions, PaginatedListStore},
     multipart::{MultipartStore, PartId},
     path::Path,
@@ -54,11 +55,11 @@ const REJECTED: [&str; 6] = [
     "InvalidToken",
     "SignatureDoesNotMatch",
 ];
-/// The same for a wrong address.
-const MISCONFIGURED: [&str; 6] = [
+/// The same for a wrong bucket name.
+const NO_BUCKET: [&str; 3] = ["ContainerNotFound", "InvalidBucketName", "NoSuchBucket"];
+/// The same for a wrong region or endpoint.
+const MISCONFIGURED: [&str; 4] = [
     "AuthorizationHeaderMalformed",
-    "ContainerNotFound",
-    "NoSuchBucket",
     "PermanentRedirect",
     "incorrectly configured region",
     "invalid peer certificate",
@@ -108,7 +109,42 @@ impl Cloud {
     /// The client and path to move into a call for one object.
     fn at(&self, key: &str) -> io::Result<(Arc<dyn Client>, Path)> {
         let client = self.with_checksums.get().unwrap_or(&self.client);
-        Ok((client.clone(), Path::parse(key).map_err(|error| to_io_error(&error.into()))?))
+        Ok((
+            client.clone(),
+            Path::parse(key).map_err(|error| to_io_error(&error.into(), &self.url))?,
+        ))
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = object_store::Result<T>> + Send + 'static,
+    ) -> io::Result<T> {
+        Ok(self.run_transfer(limit, || None, call)?.0)
+    }
+
+    /// Runs a call and [waits](progress::wait) for it. Uses a channel, because the caller may be inside
+    /// another runtime.
+    fn run_transfer<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        position: impl Fn() -> Option<usize>,
+        call: impl Future<Output = object_store::Result<T>> + Send + 'static,
+    ) -> io::Result<(T, Duration)> {
+        let runtime =
+            RUNTIME.as_ref().map_err(|error| StoreError::io(error.kind(), error.to_string()))?;
+        let (sender, answer) = mpsc::sync_channel(1);
+        let task = runtime.spawn(async move { drop(sender.send(call.await)) });
+        match progress::wait(&answer, limit, position) {
+            Ok((answer, idle)) => {
+                Ok((answer.map_err(|error| to_io_error(&error, &self.url))?, idle))
+            }
+            Err(mpsc::RecvTimeoutError::Timeout) => {
+                task.abort();
+                Err(StoreError::io(ErrorKind::TimedOut, format!("no answer within {limit:?}")))
+            }
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(invalid_request()),
+        }
     }
 
     /// Runs a call that sends `content`, for as long as it makes progress.
@@ -119,7 +155,7 @@ impl Cloud {
     ) -> io::Result<T> {
         let (body, bytes) = (progress::chunked(content), content.len());
         let limit = self.stall_limit.lock().of(bytes);
-        let sent = run_transfer(limit, || progress::position(&body), call(body.clone()));
+        let sent = self.run_transfer(limit, || progress::position(&body), call(body.clone()));
         match &sent {
             Ok((_, idle)) => self.stall_limit.lock().note_success(bytes, *idle),
             Err(error) if error.kind() == ErrorKind::TimedOut => {
@@ -168,8 +204,13 @@ impl Objects for Cloud {
             };
             let removed = RemovedKeys::default();
             options.extensions.insert(removed.clone());
-            let page = run(ANSWER_MAX, async move {
+            let page = self.run(ANSWER_MAX, async move {
                 client.list_paginated(Some(&*prefix).filter(|it| !it.is_empty()), options).await
+            });
+            // An unused prefix has an empty listing, so only the bucket can be missing.
+            let page = page.map_err(|error| match error.kind() {
+                ErrorKind::NotFound => no_bucket(&error.to_string(), &self.url),
+                _ => error,
             })?;
             listing.unusable.append(&mut removed.0.lock());
             let objects = page.result.objects.iter();
@@ -184,13 +225,14 @@ impl Objects for Cloud {
 
     fn size(&self, key: &str) -> io::Result<u64> {
         let (client, path) = self.at(key)?;
-        run(ANSWER_MAX, async move { Ok(client.head(&path).await?.size) })
+        self.run(ANSWER_MAX, async move { Ok(client.head(&path).await?.size) })
             .map_err(|error| self.denied_or_missing(key, error))
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let ((client, path), options) = (self.at(key)?, GetOptions::new().with_range(range));
-        let answer = run(ANSWER_MAX, async move { client.get_opts(&path, options).await })
+        let answer = self
+            .run(ANSWER_MAX, async move { client.get_opts(&path, options).await })
             .map_err(|error| self.denied_or_missing(key, error))?;
         let bytes = answer.range.end - answer.range.start;
         if bytes > GET_BYTES_MAX {
@@ -209,7 +251,7 @@ impl Objects for Cloud {
             }
             Ok(Bytes::from(content))
         };
-        Ok(run_transfer(STALL_MAX, || Some(received.load(Ordering::Relaxed)), read)?.0)
+        Ok(self.run_transfer(STALL_MAX, || Some(received.load(Ordering::Relaxed)), read)?.0)
     }
 
     fn put(&self, key: &str, content: Bytes) -> io::Result<()> {
@@ -235,12 +277,12 @@ impl Objects for Cloud {
             return Err(Refusal::Denied.io("the shared access signature has no delete permission"));
         }
         let (client, path) = self.at(key)?;
-        run(ANSWER_MAX, async move { client.delete(&path).await })
+        self.run(ANSWER_MAX, async move { client.delete(&path).await })
     }
 
     fn begin_upload(&self, key: &str) -> io::Result<String> {
         let (client, path) = self.at(key)?;
-        run(ANSWER_MAX, async move { client.create_multipart(&path).await })
+        self.run(ANSWER_MAX, async move { client.create_multipart(&path).await })
     }
 
     fn put_part(
@@ -266,12 +308,15 @@ impl Objects for Cloud {
         let ((client, path), upload) = (self.at(key)?, upload.to_owned());
         let limit = ANSWER_MAX + PART_COPY_MAX * u32::try_from(parts.len()).unwrap_or(u32::MAX);
         let parts = parts.iter().map(|id| PartId { content_id: id.clone() }).collect();
-        run(limit, async move { client.complete_multipart(&path, &upload, parts).await.map(drop) })
+        self.run(
+            limit,
+            async move { client.complete_multipart(&path, &upload, parts).await.map(drop) },
+        )
     }
 
     fn abort_upload(&self, key: &str, upload: &str) -> io::Result<()> {
         let ((client, path), upload) = (self.at(key)?, upload.to_owned());
-        run(ANSWER_MAX, async move { client.abort_multipart(&path, &upload).await })
+        self.run(ANSWER_MAX, async move { client.abort_multipart(&path, &upload).await })
     }
 
     fn is_versioned(&self) -> bool {
@@ -293,39 +338,28 @@ fn signature_forbids_deletion(settings: &[Setting]) -> bool {
         && others.into_iter().all(|it| value(it).is_none())
 }
 
-fn run<T: Send + 'static>(
-    limit: Duration,
-    call: impl Future<Output = object_store::Result<T>> + Send + 'static,
-) -> io::Result<T> {
-    Ok(run_transfer(limit, || None, call)?.0)
+fn invalid_request() -> io::Error {
+    StoreError::misconfigured(
+        ErrorKind::InvalidInput,
+        "cannot build a request with these credentials; check them, the region and the endpoint for stray characters",
+    )
 }
 
-/// Runs a call and [waits](progress::wait) for it. Uses a channel, because the caller may be inside
-/// another runtime.
-fn run_transfer<T: Send + 'static>(
-    limit: Duration,
-    position: impl Fn() -> Option<usize>,
-    call: impl Future<Output = object_store::Result<T>> + Send + 'static,
-) -> io::Result<(T, Duration)> {
-    let runtime =
-        RUNTIME.as_ref().map_err(|error| StoreError::io(error.kind(), error.to_string()))?;
-    let (sender, answer) = mpsc::sync_channel(1);
-    let task = runtime.spawn(async move { drop(sender.send(call.await)) });
-    match progress::wait(&answer, limit, position) {
-        Ok((answer, idle)) => Ok((answer.map_err(|error| to_io_error(&error))?, idle)),
-        Err(mpsc::RecvTimeoutError::Timeout) => {
-            task.abort();
-            Err(StoreError::io(ErrorKind::TimedOut, format!("no answer within {limit:?}")))
-        }
-        Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::misconfigured(
-            ErrorKind::InvalidInput,
-            "cannot build a request with these credentials; check them for stray characters",
-        )),
+/// The kind is not `NotFound`, which callers take for a missing object.
+fn no_bucket(reason: &str, url: &StoreUrl) -> io::Error {
+    let text = format!("{reason}; check that the bucket `{}` exists at this endpoint", url.bucket);
+    StoreError::misconfigured(ErrorKind::Other, text)
+}
+
+fn to_io_error(error: &object_store::Error, url: &StoreUrl) -> io::Error {
+    let mut failures = causes(error).filter_map(|it| it.downcast_ref::<HttpError>());
+    if failures.any(|it| it.kind() == HttpErrorKind::InvalidRequest) {
+        return invalid_request();
     }
-}
-
-fn to_io_error(error: &object_store::Error) -> io::Error {
     let reason = reason(error);
+    if NO_BUCKET.iter().any(|it| reason.starts_with(it)) {
+        return no_bucket(&reason, url);
+    }
     if matches!(error, object_store::Error::NotFound { .. }) {
         return StoreError::io(ErrorKind::NotFound, reason);
     }
@@ -365,11 +399,14 @@ fn refusal(code: &str) -> Option<Refusal> {
     }
 }
 
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
 /// Formats only the root cause. The outer errors contain the URL, which may be signed, and timings
 /// that would make every message different.
 fn reason(error: &(dyn Error + 'static)) -> String {
-    let root = std::iter::successors(Some(error), |error| (*error).source()).last();
-    let text = root.unwrap_or(error).to_string();
+    let text = causes(error).last().unwrap_or(error).to_string();
     let element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split(['<', '\n']).next()
@@ -425,7 +462,8 @@ mod tests {
     fn a_bucket_lock_is_a_denial() {
         let source = "409 Conflict: <Error><Code>ObjectLockedByBucketPolicy</Code></Error>".into();
         let error = object_store::Error::AlreadyExists { path: String::new(), source };
-        assert_eq!(Refusal::of(&to_io_error(&error)), Some(Refusal::Denied));
+        let error = to_io_error(&error, &"s3://b".parse().unwrap());
+        assert_eq!(Refusal::of(&error), Some(Refusal::Denied));
     }
 
     #[test]

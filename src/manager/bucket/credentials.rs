@@ -130,7 +130,9 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
+    /// Drops a line end from the value. A shell keeps the CR when it sources a file with CRLF.
     pub(crate) fn new(name: &str, value: &str) -> Self {
+        let value = value.trim_end_matches(['\r', '\n']);
         Self { name: name.to_owned(), value: value.to_owned(), line: None, file: None }
     }
 

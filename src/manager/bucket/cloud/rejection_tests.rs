@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    Access, Bucket, Refusal,
+    Access, Bucket, Refusal, StoreError,
     credentials::{Credentials, Setting},
 };
 
@@ -17,12 +17,25 @@ const PRESENT: &str = "<Contents><Key>p/present</Key><Size>1</Size>\
 /// A bucket that answers `requests` requests. It refuses each with 403 and this code, except for
 /// listings if `lists` is set. Its only object is `p/present`.
 fn bucket(code: &'static str, lists: bool, requests: usize) -> Bucket {
-    let server = TcpListener::bind("127.0.0.1:0").unwrap();
-    let settings = vec![
-        Setting::new("aws_endpoint_url", &format!("http://{}", server.local_addr().unwrap())),
-        Setting::new("aws_access_key_id", "i"),
-        Setting::new("aws_secret_access_key", "s"),
+    open(&serve("403 Forbidden", code, lists, requests), &[])
+}
+
+/// The bucket `b`, with valid keys unless `changes` replaces them.
+fn open(endpoint: &str, changes: &[(&str, &str)]) -> Bucket {
+    let valid = [
+        ("aws_endpoint_url", endpoint),
+        ("aws_access_key_id", "i"),
+        ("aws_secret_access_key", "s"),
     ];
+    let settings = valid.iter().chain(changes).map(|(name, value)| Setting::new(name, value));
+    let credentials = Credentials { origin: String::new(), settings: settings.collect() };
+    Bucket::open(&"s3://b/p".parse().unwrap(), &credentials).unwrap()
+}
+
+/// Starts the server of [`bucket`] with any status for its refusals, and returns its endpoint.
+fn serve(status: &'static str, code: &'static str, lists: bool, requests: usize) -> String {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", server.local_addr().unwrap());
     thread::spawn(move || {
         for mut socket in server.incoming().take(requests).map(Result::unwrap) {
             let lines = BufReader::new(&socket).lines().map(Result::unwrap);
@@ -31,16 +44,57 @@ fn bucket(code: &'static str, lists: bool, requests: usize) -> Bucket {
                 let objects = if request.contains("missing") { "" } else { PRESENT };
                 ("200 OK", format!("<ListBucketResult>{objects}</ListBucketResult>"))
             } else if request.starts_with("HEAD") {
-                ("403 Forbidden", String::new())
+                (status, String::new())
             } else {
-                ("403 Forbidden", format!("<Error><Code>{code}</Code></Error>"))
+                (status, format!("<Error><Code>{code}</Code></Error>"))
             };
             let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
             write!(socket, "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").unwrap();
         }
     });
-    let credentials = Credentials { origin: String::new(), settings };
-    Bucket::open(&"s3://b/p".parse().unwrap(), &credentials).unwrap()
+    endpoint
+}
+
+#[test]
+fn a_mistyped_bucket_is_neither_an_outage_nor_a_missing_object() {
+    let answering = |status, code| open(&serve(status, code, false, 1), &[]);
+    let get = |code| answering("404 Not Found", code).objects().get("p/k", None).unwrap_err();
+    for error in [
+        answering("404 Not Found", "NoSuchBucket").list().unwrap_err(),
+        answering("404 Not Found", "").list().unwrap_err(),
+        answering("400 Bad Request", "InvalidBucketName").list().unwrap_err(),
+        get("NoSuchBucket"),
+    ] {
+        assert!(!StoreError::is_transient(&error) && error.kind() == ErrorKind::Other, "{error:?}");
+        assert!(error.to_string().contains("bucket `b`"), "{error}");
+    }
+    assert_eq!(get("NoSuchKey").kind(), ErrorKind::NotFound);
+}
+
+#[test]
+fn a_control_character_in_a_credential_is_no_outage() {
+    for name in ["aws_access_key_id", "aws_session_token", "aws_region"] {
+        for value in ["hid\rden", "hid\nden", "hid\u{1b}den"] {
+            let error = open(&serve("", "", true, 0), &[(name, value)]).list().unwrap_err();
+            assert!(!StoreError::is_transient(&error), "{name}: {error}");
+            assert!(!error.to_string().contains("hid"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn the_line_ends_of_a_sourced_file_are_not_part_of_its_variables() {
+    let endpoint = serve("", "", true, 1);
+    let all = [
+        ("AWS_ENDPOINT_URL", endpoint.as_str()),
+        ("AWS_ACCESS_KEY_ID", "i"),
+        ("AWS_SECRET_ACCESS_KEY", "s"),
+    ];
+    let variables = all.iter().map(|(name, value)| (name.into(), format!("{value}\r").into()));
+    let url = "s3://b/p".parse().unwrap();
+    let credentials = Credentials::load(&url, &disk::RealDisk, None, &variables.collect()).unwrap();
+    assert!(credentials.settings.iter().all(|it| !it.value.contains('\r')));
+    assert_eq!(Bucket::open(&url, &credentials).unwrap().access(None), Access::Accepted);
 }
 
 #[test]
