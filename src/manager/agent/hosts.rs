@@ -94,6 +94,8 @@ pub(crate) async fn observe_here(
     facts.comparison.clone_from(&cluster.comparison.report.lock());
     facts.warnings.extend(cluster.panic_warning.lock().clone());
     facts.problems = facts.warnings_as_problems();
+    // The time is read before the revision, so that it cannot be ahead of it.
+    facts.recorded_ms = cluster.backups.deltas.lock().until_ms;
     if cluster.backups.deltas.lock().exchange(&mut facts) && spec.space.compact_percent.is_some() {
         cluster.backups.next_delta.notify_one();
     }
@@ -482,6 +484,7 @@ mod tests {
             copied_backup: None,
             lacks_cluster: false,
             recorded: None,
+            recorded_ms: None,
             recorder_warnings: Vec::new(),
             backup_key_error: None,
             issuer_warning: None,

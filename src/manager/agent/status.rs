@@ -34,6 +34,8 @@ pub mod fixtures;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use control::EventOutcome;
 use host::{
     CertificateReport, ComparisonReport, MemberHealth, MemberReport, RaftRole,
@@ -258,6 +260,9 @@ pub struct BackupReport {
     /// or have a gap.
     #[serde(default)]
     pub recorded_ms: Option<u64>,
+    /// The same for each host, if there are several. Release 1.3 reports none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub recorded_by_host: BTreeMap<String, Option<u64>>,
     /// The latest range of revisions that can be restored from the reachable hosts and stores.
     #[serde(default)]
     pub restorable: Option<RestorableReport>,

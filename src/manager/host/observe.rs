@@ -339,6 +339,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         uploads: Vec::new(),
         kits: BTreeMap::new(),
         recorded: None,
+        recorded_ms: None,
         recorder_warnings: Vec::new(),
         backup_key_error: None,
         issuer_warning: None,

@@ -74,6 +74,7 @@ impl FakeMachine {
             kits: [].into(),
             vitals: [].into(),
             recorded: None,
+            recorded_ms: None,
             recorder_warnings: Vec::new(),
             backup_key_error: None,
             without_key_space: Vec::new(),

@@ -1,6 +1,9 @@
 //! The backup section of `status`, and its warnings. Pure.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use backup::BackupId;
 use base::{VerificationLevel, versions::Release};
@@ -18,7 +21,7 @@ use crate::{
         BackupReport, StatusReport,
         facts::{ClusterFacts, StatusFacts},
         rebuild::Evidence,
-        restorable::add_restorable,
+        restorable::{add_restorable, confirmed_ms},
     },
 };
 
@@ -69,6 +72,10 @@ pub(super) fn add_backups(
         );
         warnings.push(Problem::of_cluster(ProblemCode::BackupUnverified, text));
     }
+    for HostAnswer { host, facts, .. } in answers.iter().filter(|_| answers.len() > 1) {
+        let claim = facts.as_ref().ok().and_then(|it| it.recorded.zip(it.recorded_ms));
+        reported.recorded_by_host.insert(host.clone(), confirmed_ms(claim, &reported));
+    }
     warnings.extend(recorder_warnings(answers));
     let can_opt_in = !cluster.hosts.is_empty() && cluster.spec.pki.is_some();
     let rebuild = Evidence::of(
@@ -103,6 +110,7 @@ fn backup_report(
         verified_ms: verified.map(|(_, at_ms)| *at_ms),
         verification_level: verified.map(|_| record.verification_level),
         recorded_ms,
+        recorded_by_host: BTreeMap::new(),
         restorable: None,
         rebuild: None,
         uploads,
@@ -267,6 +275,16 @@ mod tests {
             "[cluster]\nname = 'c'\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n[backup]\nto = '/b'\nevery = '{time}'\n"
         );
         spec::parse("/c/cluster.toml".as_ref(), &text).unwrap().spec.backup.unwrap()
+    }
+
+    #[test]
+    fn the_time_of_a_host_counts_only_if_its_revision_can_be_restored() {
+        let mut report = crate::fixtures::report().backup.unwrap();
+        let confirmed = |recorded| confirmed_ms(Some((recorded, 5)), &report);
+        let times = [(1, 11), (1, 12), (1, 13), (1, 6), (0, 12), (2, 12)].map(confirmed);
+        assert_eq!(times, [Some(5), Some(5), None, None, None, None]);
+        report.restorable = None;
+        assert_eq!(confirmed_ms(Some(((1, 12), 5)), &report), None);
     }
 
     #[test]

@@ -88,6 +88,7 @@ fn backup() -> BackupReport {
         verified_ms: Some(4),
         verification_level: Some(base::VerificationLevel::Full),
         recorded_ms: Some(1_798_000_500_000),
+        recorded_by_host: std::collections::BTreeMap::new(),
         restorable: Some(RestorableReport {
             epoch: 1,
             first_revision: 7,

@@ -69,3 +69,11 @@ pub(crate) fn add_restorable(
     }
     warnings.into_iter().map(damaged).collect()
 }
+
+/// The time up to which a host claims to have recorded all writes, if the restorable range has the
+/// epoch and revision of that claim.
+pub(super) fn confirmed_ms(claim: Option<((u64, i64), u64)>, report: &BackupReport) -> Option<u64> {
+    let (((epoch, revision), at_ms), range) = claim.zip(report.restorable)?;
+    let revisions = range.first_revision..=range.last_revision;
+    (epoch == range.epoch && revisions.contains(&revision)).then_some(at_ms)
+}

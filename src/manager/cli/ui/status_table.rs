@@ -25,6 +25,8 @@ const WIDE_COLUMNS: [&str; 14] = [
     "MEMBER", "ID", "STATE", "ROLE", "HEALTH", "TERM", "INDEX", "LAG", "DB SIZE", "VERSION", "PID",
     "UPTIME", "RESTARTS", "HOST",
 ];
+/// Hosts store their deltas at different moments. Within this distance they share a line.
+const RECORDER_SPREAD_MS: u64 = 60_000;
 
 /// How the status is shown.
 #[derive(Debug, Clone, Default)]
@@ -340,6 +342,29 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
     line
 }
 
+/// Reports how far the hosts have recorded the writes. Hosts that lag get a further line.
+fn recorded_lines(backup: &BackupReport, responding_host: &str) -> String {
+    let line = |at_ms, scope: String| {
+        let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
+        format!("\nwrites recorded until {at}{scope}")
+    };
+    let hosts = backup.recorded_by_host.len();
+    let mut times = Vec::from_iter(backup.recorded_by_host.values().flatten().copied());
+    if times.is_empty() {
+        let host = Some(responding_host).filter(|it| !it.is_empty());
+        let scope = host.map_or_default(|it| format!(" on {it}"));
+        return backup.recorded_ms.map_or_default(|at_ms| line(at_ms, scope));
+    }
+    times.sort_by_key(|it| std::cmp::Reverse(*it));
+    let ends_group = |(count, at_ms): &(usize, &u64)| {
+        times.get(*count).is_none_or(|next| **at_ms - next > RECORDER_SPREAD_MS)
+    };
+    let groups = (1..).zip(&times).filter(ends_group);
+    groups
+        .map(|(count, at_ms)| line(*at_ms, format!(", confirmed by {count} of {hosts} hosts")))
+        .collect()
+}
+
 /// The lines about backups and uploads. The backup's ID includes its time.
 fn backup_lines(backup: &BackupReport, report: &StatusReport) -> Vec<String> {
     let lacks_leader = report.lacks_leader_agent();
@@ -353,10 +378,7 @@ fn backup_lines(backup: &BackupReport, report: &StatusReport) -> Vec<String> {
         }
         None => format!("last backup {id}, not verified"),
     };
-    if let Some(at_ms) = backup.recorded_ms {
-        let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
-        line.push_str(&format!("\nwrites recorded until {at}"));
-    }
+    line.push_str(&recorded_lines(backup, &report.agent.host));
     if let Some(range) = backup.restorable {
         let since = UNIX_EPOCH + Duration::from_millis(range.first_ms);
         let (first, last) = (range.first_revision, range.last_revision);

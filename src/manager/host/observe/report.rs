@@ -52,6 +52,9 @@ pub struct HostFacts {
     /// The epoch and the last revision that the agent has stored in deltas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded: Option<(u64, i64)>,
+    /// That revision includes all writes before this time. Absent during a gap, and in release 1.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded_ms: Option<u64>,
     /// Warnings about the agent's delta recorder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorder_warnings: Vec<String>,

@@ -133,6 +133,25 @@ Next: to allow changes again:
 }
 
 #[test]
+fn recorded_writes_name_the_hosts_that_confirm_them() {
+    let lines = |times: &[Option<u64>]| {
+        let by_host = times.iter().zip('a'..).map(|(at_ms, host)| (host.to_string(), *at_ms));
+        let backup =
+            BackupReport { recorded_by_host: by_host.collect(), ..report().backup.unwrap() };
+        recorded_lines(&backup, "a").replace("\nwrites recorded until ", "|")
+    };
+    assert_eq!(lines(&[]), "|2026-12-23T04:35:00Z on a");
+    assert_eq!(
+        lines(&[Some(9000), Some(2000), None]),
+        "|1970-01-01T00:00:02Z, confirmed by 2 of 3 hosts"
+    );
+    assert_eq!(
+        lines(&[Some(0), Some(600_000)]),
+        "|1970-01-01T00:10:00Z, confirmed by 1 of 2 hosts|1970-01-01T00:00:00Z, confirmed by 2 of 2 hosts"
+    );
+}
+
+#[test]
 fn long_names_fit_and_stay_complete() {
     for length in [12, 30, 63] {
         let mut report = two_hosts_down();
