@@ -100,13 +100,18 @@ pub(crate) fn has_lost_keys(earlier: &Manifest, later: &Manifest) -> Option<bool
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use backup::{Content, JobRecord, SnapshotFacts, UnmanagedCluster};
 
     use super::*;
 
     /// A backup from a host of its own. `entries` is `None` for one of release 1.1.0.
-    fn backup(hour: u64, revision: i64, peer: &str, entries: Option<&[(i64, u8)]>) -> Manifest {
+    pub(crate) fn backup(
+        hour: u64,
+        revision: i64,
+        peer: &str,
+        entries: Option<&[(i64, u8)]>,
+    ) -> Manifest {
         let job = entries.map(|it| JobRecord {
             host: hour.to_string(),
             sample: Some(it.iter().copied().collect()),

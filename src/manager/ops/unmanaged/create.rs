@@ -14,7 +14,7 @@ use verdict::Pass;
 
 use super::{
     destination::{Destination, WriterState},
-    epoch::Earlier,
+    epoch::{Continuity, Earlier},
     service::Runner,
     snapshot::{Omissions, Taken, take},
 };
@@ -123,19 +123,12 @@ fn run(
     if let Some(cluster) = &mut draft.unmanaged {
         cluster.job = Some(job);
     }
-    let position = earlier.previous().and_then(Manifest::position);
-    let has_writes =
-        backup::has_writes(disk.open(&snapshot, Open::Read)?, position.as_slice())?.pop();
-    let cause = earlier.number(&mut draft, has_writes.flatten());
-    if let Some((cause, last)) = cause.zip(earlier.last) {
-        let (reason, epoch) = (loss::describe(cause), draft.id.epoch);
-        warnings.push(format!("this backup does not continue {last}: {reason}. It starts epoch {epoch}, and the earlier backups are kept until you delete them"));
-        let doubts = earlier.previous().map(|it| loss::doubts(it, &draft, cause));
-        problems.extend(loss::is_loss(cause).then(|| format!(
-            "the backup is stored, but the cluster may have lost data. If it has, restore with `--id {last}` (docs/start/any-etcd.md). `backup verify --from` fails until you accept the new state{}",
-            doubts.unwrap_or_default()
-        )));
-    }
+    let has_writes = |old: &Manifest| {
+        let file = disk.open(&snapshot, Open::Read)?;
+        Ok(backup::has_writes(file, old.position().as_slice())?.pop().flatten())
+    };
+    let continuity = earlier.number(&mut draft, request.omissions.confirmation, has_writes)?;
+    report(continuity, &earlier, &draft, &mut warnings, &mut problems);
 
     let now_ms = base::unix_ms(environment.clock.wall());
     let verified = draft.confirmed(false).ok().zip(pass.ok());
@@ -158,11 +151,33 @@ fn run(
         bytes: manifest.stored.bytes,
         encrypted: !manifest.recipients.is_empty(),
         verification_level: verified.map(|it| it.level),
-        starts_epoch: cause.is_some(),
+        starts_epoch: matches!(continuity, Continuity::Breaks(_)),
         pruned: pruned.unwrap_or_default(),
         warnings,
         problems,
     })
+}
+
+/// Describes a backup that does not continue the previous one.
+fn report(
+    continuity: Continuity,
+    earlier: &Earlier,
+    draft: &Manifest,
+    warnings: &mut Vec<String>,
+    problems: &mut Vec<String>,
+) {
+    let Some(last) = earlier.last else { return };
+    if let Continuity::Resumes(confirmed) = continuity {
+        warnings.push(format!("this backup continues {confirmed}, but not the unconfirmed {last}, which may be of a corrupt member. Run `etcd-manager doctor --endpoints URLS --cluster`"));
+    } else if let Continuity::Breaks(cause) = continuity {
+        let (reason, epoch) = (loss::describe(cause), draft.id.epoch);
+        warnings.push(format!("this backup does not continue {last}: {reason}. It starts epoch {epoch}, and the earlier backups are kept until you delete them"));
+        let doubts = earlier.previous().map(|it| loss::doubts(it, draft, cause));
+        problems.extend(loss::is_loss(cause).then(|| format!(
+            "the backup is stored, but the cluster may have lost data. If it has, restore with `--id {last}` (docs/start/any-etcd.md). `backup verify --from` fails until you accept the new state{}",
+            doubts.unwrap_or_default()
+        )));
+    }
 }
 
 fn keyring(request: &CreateRequest, disk: &dyn Disk) -> Result<Keyring, Failure> {
