@@ -2,8 +2,10 @@
 //! disappears with the process, even after SIGKILL.
 
 use std::{
+    cmp::Reverse,
     fmt,
     io::{self, ErrorKind},
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -39,37 +41,39 @@ impl Scratch {
     }
 
     /// The directories that `[backup]` provides, in order of preference: its `scratch`, or else one
-    /// in each usable directory of `to`.
+    /// in each usable directory of `to`. A caller that must work without them adds its own one last.
     pub fn candidates(backup: &BackupSpec, is_usable: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let usable = backup.to.iter().filter(|to| is_usable(to));
         let defaults = || usable.map(|to| to.join("scratch")).collect();
         backup.scratch.clone().map_or_else(defaults, |directory| vec![directory])
     }
 
-    /// Takes the first of these directories that is writable and has room for `bytes`. A missing
-    /// one is created if the caller `may_create` it.
+    /// Takes the first writable directory with space for the most `bytes` that may be needed, or else
+    /// the largest with space for the fewest. A missing one is created if the caller `may_create` it.
     ///
     /// # Errors
     /// There is none. The error has the cause for each.
     pub fn choose(
         disk: &WatchedDisk,
         candidates: impl IntoIterator<Item = PathBuf>,
-        bytes: u64,
+        bytes: RangeInclusive<u64>,
         may_create: bool,
     ) -> io::Result<Self> {
-        let mut causes = Vec::new();
+        let ((fewest, most), mut small, mut causes) = (bytes.into_inner(), Vec::new(), Vec::new());
         for directory in candidates {
             let directory = std::path::absolute(directory)?;
             let created = if may_create { disk.create_dir_all(&directory) } else { Ok(()) };
             let opened =
                 created.and_then(|()| Self::new(Arc::new(disk.clone()), directory.clone()));
-            match opened.map(|scratch| disk.left_after(&directory, bytes).map(|_| scratch)) {
-                Ok(Ok(scratch)) => return Ok(scratch),
-                Ok(Err(error)) => causes.push(error.to_string()),
+            match opened.map(|scratch| (disk.left_after(&directory, fewest), scratch)) {
+                Ok((Ok(left), scratch)) if fewest + left >= most => return Ok(scratch),
+                Ok((Ok(left), scratch)) => small.push((left, scratch)),
+                Ok((Err(error), _)) => causes.push(error.to_string()),
                 Err(error) => causes.push(format!("{}: {error}", directory.display())),
             }
         }
-        Err(io::Error::other(causes.join("; ")))
+        let largest = small.into_iter().min_by_key(|it| Reverse(it.0));
+        largest.map(|it| it.1).ok_or_else(|| io::Error::other(causes.join("; ")))
     }
 
     /// The directory whose file system holds the files.
@@ -179,9 +183,12 @@ mod tests {
         let [file, free] = ["file", "free"].map(|it| root.path().join(it));
         disk::replace(&RealDisk, &file, b"").unwrap();
         let (disk, all) = (WatchedDisk::new(Arc::new(RealDisk), 0), [file.join("s"), free.clone()]);
-        assert!(Scratch::choose(&disk, all.clone(), 1, false).is_err() && !free.exists());
-        assert_eq!(Scratch::choose(&disk, all.clone(), 1, true).unwrap().directory(), free);
-        let error = Scratch::choose(&disk, all.clone(), u64::MAX, true).unwrap_err().to_string();
+        assert!(Scratch::choose(&disk, all.clone(), 1..=1, false).is_err() && !free.exists());
+        for bytes in [1..=1, 0..=u64::MAX] {
+            assert_eq!(Scratch::choose(&disk, all.clone(), bytes, true).unwrap().directory(), free);
+        }
+        let error =
+            Scratch::choose(&disk, all.clone(), u64::MAX..=u64::MAX, true).unwrap_err().to_string();
         assert!(all.iter().all(|it| error.contains(it.to_str().unwrap())), "{error}");
     }
 

@@ -36,6 +36,7 @@ pub mod rebuild;
 pub mod reporter;
 pub mod rescue;
 pub mod restore;
+pub mod scratch;
 pub mod session;
 pub mod unmanaged;
 pub mod workstation;

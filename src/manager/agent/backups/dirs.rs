@@ -189,7 +189,7 @@ impl BackupDirs {
         self.work(&self.scratch, move || {
             sibling.map(|it| it.exists()).transpose()?;
             // The writers keep their own reserves.
-            Scratch::choose(&WatchedDisk::new(disk, 0), [scratch], 0, true)
+            Scratch::choose(&WatchedDisk::new(disk, 0), [scratch], 0..=0, true)
         })
         .await
     }
@@ -240,7 +240,7 @@ pub(super) fn scratch_among(desired: &BackupSpec, stores: &[Directory]) -> Vec<P
     Scratch::candidates(desired, |to| stores.iter().any(|it| it.dir().parent() == Some(to)))
 }
 
-/// The usable scratch directories, or else the state directory: a restore must work without the
+/// The usable scratch directories, and last the state directory: a restore must work without the
 /// backup directories, a key or a serving cluster.
 pub(super) async fn scratch_for_restore(cluster: &AgentContext) -> Vec<PathBuf> {
     let (spec, mut usable) = (cluster.spec().ok().flatten(), Vec::new());
@@ -252,7 +252,8 @@ pub(super) async fn scratch_for_restore(cluster: &AgentContext) -> Vec<PathBuf> 
             usable.extend(is_usable(cluster, &scratch).await.is_ok().then_some(scratch));
         }
     }
-    if usable.is_empty() { vec![cluster.host.settings.state_dir.clone()] } else { usable }
+    usable.push(cluster.host.settings.state_dir.clone());
+    usable
 }
 
 /// Checks that a directory is allowed and writable.

@@ -96,8 +96,9 @@ async fn choose(cluster: &AgentContext, number: u64, bytes: u64) -> Result<PathB
     let (candidates, disk) = (scratch_for_restore(cluster).await, watched_disk(cluster));
     remove(cluster, abandoned(cluster, &candidates).await).await;
     let first = candidates[0].clone();
-    let chosen =
-        in_dir(cluster, &first, WORK_MAX, move || Scratch::choose(&disk, candidates, bytes, true));
+    let chosen = in_dir(cluster, &first, WORK_MAX, move || {
+        Scratch::choose(&disk, candidates, bytes..=bytes, true)
+    });
     let scratch = chosen.await.map_err(|error| {
         let advice = "Free disk space there, or select another host with --agent";
         std::io::Error::other(format!("cannot write the snapshot: {error}. {advice}"))

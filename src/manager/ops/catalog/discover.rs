@@ -6,12 +6,11 @@ mod reader;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
-use backup::{Catalog, ListedLocation, Scratch};
-use host::{is_local, remote_hosts};
+use backup::{Catalog, ListedLocation};
+use host::remote_hosts;
 use spec::{ClusterSpec, StoreUrl};
 use tonic::transport::Channel;
 use wire::agentpb::{
@@ -28,11 +27,9 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, USAGE},
+    scratch::{self, SCRATCH_FACTOR, is_workstation},
     session::Session,
 };
-
-/// Temporary space per byte of a state: the snapshot, the sorted runs, and the merged runs or the plan.
-pub(super) const SCRATCH_FACTOR: u64 = 3;
 
 /// The options that locate and decrypt backups.
 #[derive(Debug)]
@@ -160,17 +157,11 @@ impl Listing {
 /// not needed to compare two states.
 pub fn catalog_of(sources: Vec<ListedLocation>, environment: &Environment) -> Catalog {
     let catalog = Catalog::new(sources).with_meter(&environment.meter);
-    let disk = Arc::new(environment.watched_disk());
-    let Ok(scratch) = Scratch::new(disk.clone(), std::env::temp_dir()) else { return catalog };
+    let Ok(scratch) = scratch::choose(None, 0, environment) else { return catalog };
     let sizes = catalog.listed_backups().filter_map(|it| Some(it.whole()?.snapshot.bytes));
     let needed = sizes.max().unwrap_or(0).saturating_mul(2 * SCRATCH_FACTOR);
-    let spare = disk.left_after(scratch.directory(), needed).unwrap_or(0);
+    let spare = environment.watched_disk().left_after(scratch.directory(), needed).unwrap_or(0);
     catalog.keeping_downloads(&scratch, spare / 4)
-}
-
-/// Whether this machine has none of the spec's nodes.
-pub(crate) fn is_workstation(spec: &ClusterSpec) -> bool {
-    !spec.nodes.iter().any(|node| is_local(&node.host))
 }
 
 /// Lists the backups of all clusters with the spec's name, or those in `--from`. An unreadable

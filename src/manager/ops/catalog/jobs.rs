@@ -1,12 +1,12 @@
 //! Combines the directories in which several jobs have stored backups of one unmanaged cluster.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use backup::{ListedLocation, Manifest, Scratch};
+use backup::{ListedLocation, Manifest};
 use base::layout::printable;
 
 use super::history::{Relation, by_time, has_same_origin, relation};
-use crate::environment::Environment;
+use crate::{environment::Environment, scratch};
 
 /// The readable manifests, the latest first.
 pub(crate) fn manifests(location: &ListedLocation) -> impl DoubleEndedIterator<Item = &Manifest> {
@@ -84,7 +84,7 @@ fn check_by_snapshot(
     if indexes.is_empty() {
         return None;
     }
-    let scratch = Scratch::new(Arc::new(environment.watched_disk()), std::env::temp_dir()).ok()?;
+    let scratch = scratch::choose(None, 0, environment).ok()?;
     let found = head.store.has_writes(newest, &positions, &scratch).ok()?;
     // Other writes are expected if the job itself has seen the history change.
     let has_one_epoch = manifests(head).all(|it| it.id.epoch == newest.id.epoch);

@@ -2,25 +2,24 @@
 
 use std::{
     io,
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{KeyQuery, ReplayError, Route, Scratch, SnapshotFacts, SortedKeys, has_vanished};
+use backup::{KeyQuery, ReplayError, Route, Scratch, SnapshotFacts, SortedKeys};
 use base::{ErrorChain, unix_ms};
 use disk::{Disk, DiskFile, Open};
-use spec::ClusterSpec;
 
 use crate::{
     catalog::{
-        discover::{ClusterBackups, SCRATCH_FACTOR, is_workstation},
+        discover::ClusterBackups,
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
         },
     },
-    environment::Environment,
     outcome::Failure,
+    scratch,
     session::Session,
 };
 
@@ -103,7 +102,7 @@ impl<'a> ExactState<'a> {
                 catalog.keys_at(point.manifest, query, progress)
             });
             keys.map_err(|error| match error {
-                ReplayError::Scratch(error) => scratch_failed(scratch, &error),
+                ReplayError::Scratch(error) => scratch::failed(scratch, &error),
                 error => Failure::failed(ErrorChain(&error).to_string()),
             })
         })?;
@@ -132,43 +131,6 @@ pub(crate) fn open_snapshot(
         disk.remove_file(&copy)?;
     }
     opened
-}
-
-/// Picks the first existing directory that should hold states of this total size, or else the one with
-/// the most space. It creates none, because that could get the wrong owner.
-pub fn scratch(
-    spec: Option<&ClusterSpec>,
-    bytes: u64,
-    environment: &Environment,
-) -> Result<Scratch, Failure> {
-    let mut all = spec.map_or_default(|it| configured_scratch(it, environment));
-    all.push(std::env::temp_dir());
-    let (disk, needed) = (environment.watched_disk(), bytes.saturating_mul(SCRATCH_FACTOR));
-    let chosen = Scratch::choose(&disk, all.clone(), needed, false).or_else(|_| {
-        all.sort_by_cached_key(|it| std::cmp::Reverse(disk.free_bytes(it).ok()));
-        Scratch::choose(&disk, all, 0, false)
-    });
-    chosen.map_err(|causes| {
-        Failure::failed(format!(
-            "no directory can hold temporary files ({causes}). Set TMPDIR to one that can."
-        ))
-    })
-}
-
-/// The scratch directories of `[backup]` on this machine, except those on a disk that is not mounted.
-pub(crate) fn configured_scratch(spec: &ClusterSpec, environment: &Environment) -> Vec<PathBuf> {
-    let Some(backup) = spec.backup.as_ref().filter(|_| !is_workstation(spec)) else {
-        return vec![];
-    };
-    let (disk, state_dir) = (&*environment.disk, &spec.agent.state_dir);
-    Scratch::candidates(backup, |to| backup.is_staging || !has_vanished(disk, state_dir, to))
-}
-
-pub fn scratch_failed(scratch: &Scratch, error: &io::Error) -> Failure {
-    Failure::failed(format!(
-        "cannot use a temporary file in {}: {error}. Free space there, or set TMPDIR to another directory.",
-        scratch.directory().display()
-    ))
 }
 
 /// A Unix time in UTC, to the second.

@@ -28,6 +28,7 @@ use crate::{
     },
     connect,
     outcome::{Failure, USAGE},
+    scratch,
     session::Session,
 };
 
@@ -85,7 +86,7 @@ pub async fn of_backups(
         let compacted = current.and_then(|it| it.compacted);
         let period = UsagePeriod { since, until, compacted: compacted.unwrap_or(0) };
         let bytes = point.bytes.max(catalog.snapshot_bytes(&since));
-        let scratch = read_keys::scratch(spec.as_ref(), bytes, &session.environment)?;
+        let scratch = scratch::choose(spec.as_ref(), bytes, &session.environment)?;
         let (usage, gaps) = read(catalog, period, &request.query, &scratch, session)?;
         let mut report = UsageReport::new(
             usage,
@@ -124,7 +125,7 @@ fn read(
     let usage = session
         .metered(catalog.meter(), |progress| catalog.usage(period, query, scratch, progress));
     usage.map_err(|error| match error {
-        ReplayError::Scratch(error) => read_keys::scratch_failed(scratch, &error),
+        ReplayError::Scratch(error) => scratch::failed(scratch, &error),
         error => Failure::failed(ErrorChain(&error).to_string()),
     })
 }
@@ -247,7 +248,7 @@ pub fn of_snapshot(
         Failure::new(USAGE, format!("cannot read {name}: {cause}. {advice}"))
     };
     let bytes = disk.open(path, Open::Read).and_then(|it| it.len()).map_err(invalid)?;
-    let scratch = read_keys::scratch(None, bytes, environment)?;
+    let scratch = scratch::choose(None, bytes, environment)?;
     session.step(format!("Reading {name}"));
     let lacks_checksum = |bytes: u64| bytes.is_multiple_of(512);
     let (facts, file) =

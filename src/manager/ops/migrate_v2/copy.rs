@@ -14,10 +14,7 @@ use wire::{
 
 use super::plan::{self, Action, Existing, Pair, Policy};
 use crate::{
-    catalog::{
-        key_text::key_count,
-        read_keys::{self, scratch_failed},
-    },
+    catalog::key_text::key_count,
     environment::Environment,
     outcome::Failure,
     restore::prefix::{
@@ -27,6 +24,7 @@ use crate::{
         report::Report,
         write::Writer,
     },
+    scratch,
     session::Session,
 };
 
@@ -129,8 +127,8 @@ pub(super) async fn write(
     let leases = grant(cluster, guarded.iter().map(|(pair, _)| *pair), &session.environment).await;
     let leases = leases.map_err(|error| stopped(&format!("cannot grant a lease: {error}")))?;
     let bytes = guarded.iter().map(|(pair, _)| (pair.key.len() + pair.value.len()) as u64).sum();
-    let scratch = read_keys::scratch(Some(&cluster.spec), bytes, &session.environment)?;
-    let failed = |error: std::io::Error| scratch_failed(&scratch, &error);
+    let scratch = scratch::choose(Some(&cluster.spec), bytes, &session.environment)?;
+    let failed = |error: std::io::Error| scratch::failed(&scratch, &error);
     let (mut writes, mut planned) =
         (Spool::new(&scratch).map_err(failed)?, prefix::plan::Summary::default());
     for (pair, mod_revision) in guarded {

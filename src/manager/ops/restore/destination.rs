@@ -22,13 +22,13 @@ use wire::agentpb::{
 
 use super::{access, admission::Earlier, handover::Handover, presence};
 use crate::{
-    catalog::discover::is_workstation,
     connect::{self, offline, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, HELD, Outcome, REFUSED},
     planning::{self, view::NoteKind},
     provision::enrol,
     reporter::{Interrupt, Output},
+    scratch::is_workstation,
     session::Session,
 };
 

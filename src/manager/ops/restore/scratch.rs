@@ -11,8 +11,8 @@ use disk::Disk;
 
 use super::Job;
 use crate::{
-    catalog::{discover::is_workstation, read_keys::configured_scratch},
     cleaner::Cleaner,
+    scratch::{candidates, is_workstation},
 };
 
 /// No member of the cluster runs on a workstation.
@@ -35,27 +35,31 @@ impl Drop for Temporary {
 
 impl Job<'_> {
     /// Has `write` create a file of about `bytes` in the first scratch directory in which it fits. A
-    /// dry run creates no directory.
+    /// dry run uses `TMPDIR` in place of a directory that it would have to create.
     pub(super) fn in_scratch(
         self,
         bytes: u64,
         write: impl Fn(&WatchedDisk, &Path) -> io::Result<()>,
     ) -> io::Result<Temporary> {
         let Self { arguments, spec, environment, .. } = self;
-        let (reserve, other) = if is_workstation(spec) {
+        let (reserve, last) = if is_workstation(spec) {
             (WORKSTATION_RESERVE, std::env::temp_dir())
         } else {
             (host::RECOVERY_RESERVE, spec.dir.clone())
         };
-        let or = |dirs: Vec<PathBuf>, other| if dirs.is_empty() { vec![other] } else { dirs };
-        let mut dirs = or(configured_scratch(spec, environment), other);
-        dirs.retain(|dir| !arguments.dry_run || dir.exists() && disk::not_writable(dir).is_none());
+        let mut dirs = candidates(Some(spec), last, environment);
+        for dir in dirs.iter_mut().filter(|_| arguments.dry_run) {
+            if !dir.exists() || disk::not_writable(dir).is_some() {
+                *dir = std::env::temp_dir();
+            }
+        }
+        dirs.dedup();
         let (disk, mut causes) = (WatchedDisk::new(environment.disk.clone(), reserve), Vec::new());
         // Other machines may share the directory.
         let start = format!("restore-{}-", nix::unistd::gethostname()?.display());
-        for dir in or(dirs, std::env::temp_dir()) {
+        for dir in dirs {
             remove_abandoned(&disk, &dir, &start);
-            let written = Scratch::choose(&disk, [dir], bytes, true).map(|scratch| {
+            let written = Scratch::choose(&disk, [dir], bytes..=bytes, true).map(|scratch| {
                 let path = scratch.directory().join(format!("{start}{}.db", std::process::id()));
                 let cleaner = Cleaner::start(&path);
                 let file = Temporary { path, disk: Some(environment.disk.clone()), cleaner };

@@ -10,12 +10,9 @@ use disk::Open;
 use verdict::Source;
 
 use crate::{
-    catalog::{
-        read_keys,
-        usage::{
-            measure_snapshot,
-            report::{Database, UsageReport},
-        },
+    catalog::usage::{
+        measure_snapshot,
+        report::{Database, UsageReport},
     },
     endpoints::{
         EndpointOptions, answer::MemberAnswer, describe, login_problem, missing_role,
@@ -23,7 +20,7 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, REFUSED},
-    private_dir,
+    private_dir, scratch,
     session::Session,
 };
 
@@ -56,7 +53,7 @@ pub async fn usage(
         download,
     )
     .await?;
-    let scratch = read_keys::scratch(None, file.len()?, environment)?;
+    let scratch = scratch::choose(None, file.len()?, environment)?;
     let mut report = measure_snapshot(
         file,
         Path::new("the snapshot"),

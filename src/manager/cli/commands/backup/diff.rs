@@ -21,6 +21,7 @@ use ops::{
     connect,
     outcome::{Failure, Outcome, USAGE},
     reporter::{Output, Reporter},
+    scratch,
 };
 use spec::ClusterSpec;
 
@@ -136,8 +137,7 @@ pub(crate) async fn diff(arguments: &Diff, session: &mut Session) -> Result<Outc
     let mut comparison =
         Comparison::locate(arguments, &cluster_backups, session.environment.clock.wall())?;
     let Comparison { since, until, prefix, starts_later, ends_earlier, .. } = &mut comparison;
-    let scratch =
-        read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, &session.environment)?;
+    let scratch = scratch::choose(spec.as_ref(), since.bytes + until.bytes, &session.environment)?;
     session.start_progress(arguments.output);
     let mut old = since.read(prefix, &scratch, session).map_err(|it| for_option("--since", it))?;
     let differs = (since.epoch, since.revision) != (until.epoch, until.revision);
@@ -177,7 +177,7 @@ pub(crate) async fn diff(arguments: &Diff, session: &mut Session) -> Result<Outc
         }
         None => net_change::unchanged(&mut || old.next_pair(), &mut visit),
     };
-    let net = net.map_err(|error| read_keys::scratch_failed(&scratch, &error))?;
+    let net = net.map_err(|error| scratch::failed(&scratch, &error))?;
     print::net(&net, &mut session.reporter);
     let history = comparison.list_revisions(&mut session.reporter);
     comparison.suggest_restores(history, &net, &mut session.reporter);

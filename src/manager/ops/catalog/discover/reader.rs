@@ -8,9 +8,10 @@ use std::{
 use backup::{Keyring, ListedLocation, Store};
 use spec::{ClusterSpec, StoreUrl};
 
-use super::{BackupSource, is_workstation};
+use super::BackupSource;
 use crate::{
-    environment::Environment, outcome::Failure, provision::workstation::copies_of, session::Session,
+    environment::Environment, outcome::Failure, provision::workstation::copies_of,
+    scratch::is_workstation, session::Session,
 };
 
 /// Lists locations using the credentials and keys from the command line, or else from the spec.

@@ -10,8 +10,8 @@ use super::{
     selection::KeySelection,
 };
 use crate::{
-    catalog::read_keys::scratch_failed,
     outcome::{Failure, USAGE},
+    scratch,
     session::Session,
 };
 
@@ -79,7 +79,7 @@ pub(super) async fn spool(
         return Err(Failure::new(USAGE, format!("{refusal}. Nothing was written.")));
     }
     session.step(format!("Reading revision {revision} from etcd's history"));
-    let failed = |error| scratch_failed(scratch, &error);
+    let failed = |error| scratch::failed(scratch, &error);
     let mut spool = Spool::new(scratch).map_err(failed)?;
     let (mut pager, mut count) = (Pager::new(PAGE_KEYS_MAX), 0);
     for prefix in selection.disjoint_prefixes() {

@@ -16,11 +16,7 @@ use super::{
     report::print_key,
     selection::KeySelection,
 };
-use crate::{
-    catalog::{net_change::PairStream, read_keys::scratch_failed},
-    outcome::Failure,
-    session::Session,
-};
+use crate::{catalog::net_change::PairStream, outcome::Failure, scratch, session::Session};
 
 /// Size of a chunk of earlier keys.
 const CHUNK_KEYS: usize = 2000;
@@ -37,7 +33,7 @@ pub(super) async fn preview(
     session: &mut Session,
 ) -> Result<(Summary, SpoolReader, Vec<String>), Failure> {
     let on_change = if overwrite { OnChange::Overwrite } else { OnChange::Keep };
-    let failed = |error: io::Error| scratch_failed(scratch, &error);
+    let failed = |error: io::Error| scratch::failed(scratch, &error);
     let mut reader =
         Reader { cluster, pager: Pager::new(CHUNK_KEYS), has_expired: BTreeMap::new() };
     let (mut summary, mut writes) = (Summary::default(), Spool::new(scratch).map_err(failed)?);

@@ -22,6 +22,7 @@ use crate::{
     environment::Environment,
     outcome::{Failure, USAGE},
     restore::RestoreRequest,
+    scratch,
     session::Session,
 };
 
@@ -94,7 +95,7 @@ impl StateReader<'_> {
         revision: i64,
         session: &mut Session,
     ) -> Result<EarlierState, Failure> {
-        let scratch = read_keys::scratch(self.spec(), 0, self.environment)?;
+        let scratch = scratch::choose(self.spec(), 0, self.environment)?;
         session.start_progress(self.arguments.output);
         let cluster = &mut self.target.connection;
         let mut keys = live::spool(cluster, self.selection, revision, &scratch, session).await?;
@@ -110,7 +111,7 @@ impl StateReader<'_> {
         let now = self.environment.clock.wall();
         let mut state = read_keys::locate(backups, &self.arguments.selector, now)?;
         latest::refuse_loss(backups, &self.arguments.selector, state.route.manifest.id)?;
-        let scratch = read_keys::scratch(self.spec(), state.bytes, self.environment)?;
+        let scratch = scratch::choose(self.spec(), state.bytes, self.environment)?;
         session.start_progress(self.arguments.output);
         let mut keys = state.read(self.selection.common_prefix(), &scratch, session)?;
         for warning in loss::warnings(&backups.catalog, state.route.manifest.id) {
@@ -138,7 +139,7 @@ impl StateReader<'_> {
         let invalid =
             |error: io::Error| Failure::new(USAGE, format!("cannot read {name}: {error}"));
         let bytes = disk.open(path, Open::Read).and_then(|it| it.len()).map_err(invalid)?;
-        let scratch = read_keys::scratch(self.spec(), bytes, self.environment)?;
+        let scratch = scratch::choose(self.spec(), bytes, self.environment)?;
         session.start_progress(self.arguments.output);
         session.step(format!("Reading {name}"));
         let (facts, file) =
