@@ -65,8 +65,8 @@ impl RemoteFiles for OtherHostFiles {
             .collect())
     }
 
-    fn read(&self, name: &str, offset: u64) -> io::Result<Bytes> {
-        self.call(|store| store.read_chunk(name, offset))
+    fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Bytes> {
+        self.call(|store| store.read_chunk(name, offset, length))
     }
 
     fn digest(&self, range: RevisionRange) -> Option<Digest> {

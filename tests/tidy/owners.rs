@@ -24,11 +24,8 @@ const OWNERS: &[(&str, &[&str], &str)] = &[
     (".remaining_bytes", &["src/manager/agent/member_snapshot.rs"], "`Reception`"),
     ("verdict::confirmed(", &["src/manager/backup/manifest.rs"], "`Manifest::confirmed`"),
     (".confirmed_by.", &["src/manager/backup/manifest.rs"], "`Manifest::confirmed`"),
-    (
-        "Verified::recorded(",
-        &["src/manager/agent/backups/prune.rs", "src/manager/backup/repair.rs"],
-        "`Verified::passed`, which needs a verdict",
-    ),
+    ("Verified::recorded(", &[], "`Verified::passed`, which needs a verdict"),
+    (".remove_delta(", &["src/manager/backup/deletion.rs"], "`Store::delete_among`"),
     (
         "Directory::claim(",
         &[

@@ -111,11 +111,8 @@ impl AgentHandle {
     pub fn backup_tasks(&self) -> Vec<BoxFuture<'static, ()>> {
         vec![
             self.drive::<backups::Schedule>(),
-            self.drive::<backups::Repair>(),
-            self.drive::<backups::SpaceBudget>(),
-            self.drive::<backups::Conflicts>(),
             self.drive::<backups::RecorderCheck>(),
-            self.drive::<backups::Uploads>(),
+            self.drive::<backups::Files>(),
             self.drive::<backups::kit::Kits>(),
             self.drive::<ComparisonTask>(),
             Box::pin(backups::record_deltas(self.router.cluster.clone())),
@@ -196,11 +193,11 @@ impl AgentHandle {
 
     pub fn backup_warnings(&self) -> BackupWarnings {
         let backups = &self.router.cluster.backups;
-        let deltas = backups.deltas.lock();
+        let (view, deltas) = (backups.files.view(), backups.deltas.lock());
         BackupWarnings {
             has_closed_gap: deltas.gap.as_ref().is_some_and(|gap| gap.closed.is_some()),
-            has_conflict: deltas.conflict.is_some(),
-            failed_refills: backups.repair_warnings.lock().len(),
+            has_conflict: view.dispute.is_some(),
+            failed_refills: 0,
         }
     }
 }

@@ -1,42 +1,39 @@
 //! The entry points for backup requests, and the tasks that look after backups.
 //!
 //! The leader agent takes and verifies a backup when the spec's `[backup]` section makes one due,
-//! and commits it to the control log. The other agents fetch a copy, and each agent prunes its own
-//! directories. Restoring from the files needs no agent.
+//! and commits it to the control log. From there, `files` copies, uploads, checks and prunes it on each
+//! host. Restoring from the files needs no agent.
 
 mod agenda;
+mod await_uploads;
 mod binaries;
 pub(crate) mod catalog;
 mod check;
 mod conflicts;
-mod copy;
 pub(crate) mod damage;
 mod delegate;
 mod deltas;
 mod destination;
 mod dirs;
 pub(crate) mod error;
+mod files;
 mod inspect;
 pub(crate) mod kit;
 mod leftovers;
-mod losses;
 mod metered;
 pub(crate) mod notes;
 mod pace;
 mod prune;
 mod remote;
-mod repair;
 pub(crate) mod replaced;
 mod retention_change;
 mod reverify;
 mod schedule;
-mod scrub;
+mod send;
 mod sources;
-mod space;
 mod stage;
 mod standby;
 mod take;
-mod upload;
 pub(crate) mod upload_reports;
 pub(crate) mod v2_keys;
 mod verify;
@@ -52,10 +49,10 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     backups::{
+        await_uploads::await_uploads,
         delegate::{Job, delegate},
         dirs::BackupDirs,
         error::{BackupError, Transient},
-        upload::await_uploads,
         verify::Copies,
     },
     cluster::AgentContext,
@@ -64,19 +61,16 @@ use crate::{
 };
 
 pub(crate) use check::{check, earlier_backups};
-pub(crate) use conflicts::Conflicts;
-pub(crate) use copy::chunks;
 pub(crate) use deltas::{RecorderCheck, auth_state, flush, record_deltas, record_now};
+pub(crate) use files::Files;
 pub(crate) use inspect::{check_files, inspect};
 pub(crate) use prune::prune_on_request;
-pub(crate) use repair::Repair;
 pub(crate) use retention_change::retention_risks;
 pub(crate) use schedule::Schedule;
-pub(crate) use space::SpaceBudget;
+pub(crate) use send::chunks;
 pub use stage::{BUILT, staged_number};
 pub(crate) use stage::{remove_built, reserve_built, stage, watched_disk};
 pub(crate) use take::BackupKind;
-pub(crate) use upload::Uploads;
 pub use verify::observed;
 
 /// The interval between rounds of the schedule.

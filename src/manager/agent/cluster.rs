@@ -1,12 +1,11 @@
 //! The state that all tasks of an agent share.
 
+pub(crate) mod backup_files;
 mod cadence;
 pub(crate) mod delta_state;
 pub(crate) mod host_answer;
 pub(crate) mod lane;
-mod space_state;
 mod staged;
-pub(crate) mod summaries;
 pub(crate) mod task_board;
 
 use std::{
@@ -38,7 +37,6 @@ use crate::{
         cadence::{Cadence, SharedPoll},
         delta_state::DeltaState,
         host_answer::HostAnswer,
-        summaries::Summaries,
         task_board::TaskBoard,
     },
     group::{AgentGroup, clocks::Clocks, peers::Network},
@@ -282,40 +280,49 @@ type AllowedDirs = FactCache<(u64, Option<PathBuf>), ()>;
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     pub(crate) lane: lane::Lane,
-    /// Held while a directory is refilled from other copies, which may be slow. Take it before `lane`.
-    pub(crate) refill_lock: tokio::sync::Mutex<()>,
-    /// Limits concurrent operations on each backup directory.
-    pub(crate) dirs: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
+    pub(crate) files: backup_files::BackupFiles,
+    directories: Mutex<BTreeMap<PathBuf, DirectoryAccess>>,
     /// The directories that `agent.toml` allows, by applied index and resolved path.
     pub(crate) allowed: Arc<AllowedDirs>,
     pub(crate) staged: Arc<staged::Staged>,
-    /// The summaries of large backup directories.
-    pub(crate) summaries: Arc<Summaries>,
     /// The state of the delta recorder.
     pub(crate) deltas: Mutex<DeltaState>,
-    pub(crate) space: Mutex<space_state::SpaceState>,
     /// Wakes the recorder to store a delta now.
     pub(crate) next_delta: Notify,
-    /// Why the latest backup could not be copied to any of this host's directories.
-    pub(crate) uncopied: Mutex<Option<String>>,
-    /// The upload state of each object store.
-    pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
-    /// The files in each object store, while this agent uploads to it.
-    pub(crate) store_listings: Mutex<BTreeMap<spec::StoreUrl, backup::ListedLocation>>,
     /// The state of the rebuild kit in each destination.
     pub(crate) kits: Mutex<BTreeMap<String, host::KitReport>>,
-    /// Counts the checks of the object stores. Each makes the uploaders list them again.
-    pub(crate) store_checks: Mutex<u64>,
-    /// Asks for the directories to be checked and refilled now.
-    pub(crate) repair_now: Notify,
-    /// Why files could not be checked or refilled.
-    pub(crate) repair_warnings: Mutex<Vec<String>>,
-    /// The revisions that this agent has found to be lost.
-    pub(crate) lost_history: Mutex<Vec<host::problem::Problem>>,
     /// Why the key file could not be used when it was last read.
     pub(crate) key_error: Mutex<Option<String>>,
     /// Object store settings from the agent's environment.
     pub(crate) variables: bucket::Variables,
+}
+
+/// The most concurrent operations on a path, which limits the threads that a hanging one can occupy.
+const SLOTS: usize = 3;
+
+/// What all readers of one directory share.
+#[derive(Debug, Clone)]
+pub(crate) struct DirectoryAccess {
+    pub(crate) slots: Arc<Semaphore>,
+    pub(crate) polled: Arc<Mutex<backup::PolledDirectory>>,
+}
+
+impl Backups {
+    pub(crate) fn directory(&self, path: &std::path::Path) -> DirectoryAccess {
+        let new =
+            || DirectoryAccess { slots: Arc::new(Semaphore::new(SLOTS)), polled: Arc::default() };
+        self.directories.lock().entry(path.to_owned()).or_insert_with(new).clone()
+    }
+
+    /// Lists one of this cluster's directories. In a large one, only the changed files are examined. Blocks.
+    pub(crate) fn list(
+        &self,
+        store: backup::Store,
+        host: &Host,
+    ) -> std::io::Result<backup::ListedLocation> {
+        let polled = self.directory(store.dir()).polled;
+        Ok(polled.lock().poll(store, host.settings.clock.now())?.0)
+    }
 }
 
 /// The shared state of the link probes.

@@ -84,8 +84,6 @@ pub(crate) async fn observe_here(
         }
     }
     facts.takes_backup = cluster.backups.lane.is_backing_up();
-    facts.copied_backup = cluster.backups.lane.copied().map(|id| id.to_string());
-    facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.kits.clone_from(&cluster.backups.kits.lock());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     if spec.backup.as_ref().is_some_and(|desired| desired.key_file.is_some()) {
@@ -106,16 +104,7 @@ pub(crate) async fn observe_here(
             text,
         ));
     }
-    cluster.backups.space.lock().exchange(&mut facts);
-    for warning in cluster.backups.repair_warnings.lock().iter() {
-        let code = host::problem::ProblemCode::BackupTaskFailing;
-        facts.warnings.push(warning.clone());
-        facts.problems.push(host::problem::Problem::of_own_host(code, warning));
-    }
-    for problem in cluster.backups.lost_history.lock().iter().filter(|_| spec.backup.is_some()) {
-        facts.warnings.push(problem.to_string());
-        facts.problems.push(problem.clone());
-    }
+    cluster.backups.files.exchange(&mut facts);
     for (name, task) in cluster.tasks.all() {
         facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));
         facts.warnings.extend(task.warning());

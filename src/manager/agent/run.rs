@@ -216,11 +216,8 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.drive::<Revocations>(cluster);
     tasks.drive::<Units>(cluster);
     tasks.drive::<backups::Schedule>(cluster);
-    tasks.drive::<backups::Repair>(cluster);
-    tasks.drive::<backups::SpaceBudget>(cluster);
-    tasks.drive::<backups::Conflicts>(cluster);
     tasks.drive::<backups::RecorderCheck>(cluster);
-    tasks.drive::<backups::Uploads>(cluster);
+    tasks.drive::<backups::Files>(cluster);
     tasks.drive::<backups::kit::Kits>(cluster);
     tasks.drive::<backups::replaced::ReplacementCheck>(cluster);
     tasks.spawn_endless("deltas", backups::record_deltas(cluster.clone()));

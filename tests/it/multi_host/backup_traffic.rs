@@ -48,11 +48,9 @@ fn await_copies(hosts: &Hosts, id: &str) -> Result<()> {
 }
 
 /// Waits until a host has a part of a backup. Returns the name of the cluster's directory.
-fn await_part(hosts: &Hosts, number: u8, id: &str) -> Result<String> {
+fn await_part(hosts: &Hosts, number: u8) -> Result<String> {
     let is_part = |file: std::fs::DirEntry| {
-        let name = file.file_name().to_string_lossy().into_owned();
-        name.starts_with(id)
-            && name.contains(".part")
+        file.file_name().to_string_lossy().starts_with("copy.part-")
             && file.metadata().is_ok_and(|it| it.len() > 0)
     };
     wait::until_blocking(SOON, "the copy has started", || {
@@ -165,7 +163,7 @@ fn soak_a_backup_enters_each_zone_once_at_the_limited_rate() -> Result<()> {
     let started = Instant::now();
     let (id, output) = create(&hosts, 18)?;
     // The zone's first host restarts while the second copies from it.
-    let directory = await_part(&hosts, 16, &id)?;
+    let directory = await_part(&hosts, 16)?;
     hosts.kill_agent(15);
     let (host, scratch) = (hosts.host(15), hosts.backup_dir(15).join("scratch"));
     let uuid = directory.rsplit('-').next().context("the cluster's UUID")?;
@@ -202,7 +200,7 @@ fn soak_a_limited_copy_delays_an_upload_but_no_backup() -> Result<()> {
     let leader = hosts.leader()?;
     let follower = if leader == 15 { 16 } else { 15 };
     let (earlier, _) = create(&hosts, leader)?;
-    await_part(&hosts, follower, &earlier)?;
+    await_part(&hosts, follower)?;
     let (_, output) = create(&hosts, follower)?;
     note(&output);
     let log = hosts.log_of(follower);

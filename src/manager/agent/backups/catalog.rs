@@ -21,6 +21,7 @@ use crate::{
     cluster::AgentContext,
     forward::{Hosts, agent_of, ask_all},
     group::clocks::Reading,
+    hosts,
     progress::forwarded,
 };
 
@@ -77,23 +78,46 @@ pub(crate) async fn gather_from(
     stores: StoreListing,
     detail: Detail,
 ) -> Gathered {
-    gather_paced(cluster, hosts, stores, detail, None).await
+    let (own, others) = tokio::join!(
+        local::list(cluster, stores, detail, None),
+        ask(cluster, hosts, stores, detail)
+    );
+    let local::Listed { mut sources, mut problems } = own;
+    others.into_iter().for_each(|it| it.add_to(cluster, None, &mut sources, &mut problems));
+    sources.retain(|it| is_own(cluster, it));
+    sources.sort_by_key(|source| (!source.store.is_local(), source.store.host().is_none()));
+    ListedLocation::merge_shared(&mut sources);
+    Gathered { catalog: Catalog::new(with_keys(cluster, sources).await), problems }
 }
 
-/// Like [`gather`], for a refill. Files are read from other hosts at no more than `rate`.
-pub(super) async fn gather_for_copies(cluster: &AgentContext, rate: Option<u64>) -> Catalog {
-    let hosts = other_hosts(cluster);
-    gather_paced(cluster, &hosts, StoreListing::Cached, Detail::Files, rate).await.catalog
+/// The locations that another host lists, and why it lists no others. Their files are read at no more than `rate`.
+pub(super) async fn list_other(
+    cluster: &AgentContext,
+    host: &str,
+    rate: Option<u64>,
+) -> (Vec<ListedLocation>, Vec<String>) {
+    let (mut sources, mut problems) = (Vec::new(), Vec::new());
+    let answers = ask(cluster, &[host.to_owned()], StoreListing::Cached, Detail::Files).await;
+    answers.into_iter().for_each(|it| it.add_to(cluster, rate, &mut sources, &mut problems));
+    sources.retain(|it| is_own(cluster, it));
+    (with_keys(cluster, sources).await, problems)
+}
+
+/// Whether a host answers that it is taking, verifying or copying a backup.
+pub(super) async fn is_busy(cluster: &AgentContext, host: &str) -> bool {
+    let Ok(Some(spec)) = cluster.spec() else { return false };
+    let answers = Box::pin(hosts::ask_all_hosts(cluster, &spec, None)).await;
+    answers.iter().any(|it| it.host == host && it.facts.as_ref().is_ok_and(|it| it.takes_backup))
 }
 
 /// The named locations in the object stores, whichever cluster of this name has written them.
 pub(crate) async fn gather_stores(cluster: &AgentContext, locations: &[String]) -> Catalog {
     let mut sources = local::list(cluster, StoreListing::Fresh, Detail::Files, None).await.sources;
     sources.retain(|it| !it.store.is_local() && locations.iter().any(|at| it.store.dir() == at));
-    with_keys(cluster, sources).await
+    Catalog::new(with_keys(cluster, sources).await)
 }
 
-async fn with_keys(cluster: &AgentContext, sources: Vec<ListedLocation>) -> Catalog {
+async fn with_keys(cluster: &AgentContext, sources: Vec<ListedLocation>) -> Vec<ListedLocation> {
     let spec = cluster.spec().ok().flatten();
     let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
         // A missing key is reported when a file is read.
@@ -102,38 +126,18 @@ async fn with_keys(cluster: &AgentContext, sources: Vec<ListedLocation>) -> Cata
     };
     let with_keys =
         |it: ListedLocation| ListedLocation { store: it.store.with_keyring(keys.clone()), ..it };
-    Catalog::new(sources.into_iter().map(with_keys).collect())
+    sources.into_iter().map(with_keys).collect()
 }
 
-async fn gather_paced(
-    cluster: &AgentContext,
-    hosts: &[String],
-    stores: StoreListing,
-    detail: Detail,
-    rate: Option<u64>,
-) -> Gathered {
-    let (own, others) = tokio::join!(
-        local::list(cluster, stores, detail, None),
-        ask(cluster, hosts, stores, detail)
-    );
-    let local::Listed { mut sources, mut problems } = own;
-    let spec = cluster.spec().ok().flatten();
-    for answer in others {
-        problems.extend(answer.listing.problems);
-        let Some(agent) = answer.agent else { continue };
-        for location in &answer.listing.locations {
-            match AgentFiles::of_other_host(cluster, agent.clone(), location, rate) {
-                Ok(source) => sources.push(source),
-                Err(error) => problems.push(format!("{}: {error}", location.location)),
-            }
-        }
-    }
+/// Other clusters may have this one's name.
+fn is_own(cluster: &AgentContext, source: &ListedLocation) -> bool {
     let uuid = cluster.control.state().formed_lineage().map(|lineage| lineage.uuid.to_string());
-    let identity = spec.as_ref().zip(uuid.as_deref()).map(|(spec, uuid)| (&*spec.name, uuid));
-    sources.retain(|source| identity.is_some_and(|(name, uuid)| source.store.is_of(name, uuid)));
-    sources.sort_by_key(|source| (!source.store.is_local(), source.store.host().is_none()));
-    ListedLocation::merge_shared(&mut sources);
-    Gathered { catalog: with_keys(cluster, sources).await, problems }
+    cluster
+        .spec()
+        .ok()
+        .flatten()
+        .zip(uuid)
+        .is_some_and(|(spec, uuid)| source.store.is_of(&spec.name, &uuid))
 }
 
 /// Answers `ListBackups`, with the backups of all clusters that have this cluster's name.
@@ -224,6 +228,25 @@ struct Answer {
     /// `None` if the host did not answer.
     agent: Option<AgentClient<Channel>>,
     listing: ListBackupsResponse,
+}
+
+impl Answer {
+    fn add_to(
+        self,
+        cluster: &AgentContext,
+        rate: Option<u64>,
+        sources: &mut Vec<ListedLocation>,
+        problems: &mut Vec<String>,
+    ) {
+        problems.extend(self.listing.problems);
+        let Some(agent) = self.agent else { return };
+        for location in &self.listing.locations {
+            match AgentFiles::of_other_host(cluster, agent.clone(), location, rate) {
+                Ok(source) => sources.push(source),
+                Err(error) => problems.push(format!("{}: {error}", location.location)),
+            }
+        }
+    }
 }
 
 async fn ask(

@@ -1,28 +1,20 @@
 //! Records damage: reads a suspect file again, takes it out of use, and adds that to the events.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use backup::{Catalog, Directory, FileId, ListedDirectory, ListedLocation};
+use backup::{Catalog, Directory, FileId, ListedDirectory, ListedLocation, ScrubReport};
 use control::Entry;
 use wire::agentpb::{CheckBackupsRequest, Suspects};
 
 use super::{catalog, dirs::BackupDirs, error::BackupError, remote};
 use crate::{
-    cluster::AgentContext,
+    cluster::{AgentContext, backup_files::Request},
     forward::{Hosts, ask_all},
     progress::forwarded,
 };
 
 /// The longest wait for another host to read its suspect files.
 const OTHER_HOST_MAX: Duration = Duration::from_secs(60);
-
-/// The result of reading some files.
-#[derive(Debug, Default)]
-pub(super) struct ScrubReport {
-    /// One sentence for each damaged file. Those files are out of use now.
-    pub(super) damage: Vec<String>,
-    pub(super) unreadable: BTreeMap<FileId, String>,
-}
 
 /// Reads files, takes the damaged ones out of use, and adds those to the events.
 pub(super) async fn scrub(
@@ -35,55 +27,42 @@ pub(super) async fn scrub(
     }
     let (read, now_ms) = (source.clone(), dirs.cluster.now_ms());
     let report = dirs.work_on(source.store.dir(), total_bytes(source), move || {
-        let mut report = ScrubReport::default();
-        for file in files {
-            match read.scrub(file, now_ms) {
-                Ok(damage) => report.damage.extend(damage),
-                // A missing key has its own warning.
-                Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => {}
-                Err(error) => {
-                    report.unreadable.insert(file, format!("cannot read {file}: {error}"));
-                }
-            }
-        }
-        Ok(report)
+        Ok(read.scrub_all(&files, now_ms))
     });
-    let mut report = report.await?;
-    let location = dirs.location(&source.store);
-    report.damage.iter_mut().for_each(|damage| *damage = format!("{location}: {damage}"));
-    if let [first, more @ ..] = &*report.damage {
-        let more =
-            if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
-        announce(&dirs.cluster, format!("{first}{more}")).await;
+    let (mut report, location) = (report.await?, dirs.location(&source.store));
+    if let Some(text) = report.event(&location) {
+        tracing::warn!("{text}");
+        if let Err(error) = dirs.cluster.control.commit(Entry::event(text)).await {
+            tracing::warn!("cannot record that event: {}", base::ErrorChain(&error));
+        }
     }
+    report.damage.iter_mut().for_each(|damage| *damage = format!("{location}: {damage}"));
     Ok(report)
 }
 
-pub(super) fn total_bytes(source: &ListedLocation) -> u64 {
+fn total_bytes(source: &ListedLocation) -> u64 {
     let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
     let deltas = source.inventory.deltas.iter().map(|(_, bytes)| *bytes);
     backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()
 }
 
-/// Logs the text, and adds it to the events if the agents have a quorum.
-pub(super) async fn announce(cluster: &AgentContext, text: String) {
-    tracing::warn!("{text}");
-    let entry = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };
-    if let Err(error) = cluster.control.commit(entry).await {
-        tracing::warn!("cannot record that event: {}", base::ErrorChain(&error));
-    }
-}
-
 /// The files in which a catalog's reads have found damage; `None` if there are none.
 #[must_use]
 pub fn suspects(catalog: &Catalog) -> Option<Suspects> {
+    let damaged = catalog.faults().into_iter().filter(|it| it.is_damage);
+    Some(suspects_among(damaged.map(|it| (it.location, it.file))))
+        .filter(|it| *it != Suspects::default())
+}
+
+/// The request to check these files, each of which has its location.
+pub(super) fn suspects_among(files: impl IntoIterator<Item = (PathBuf, FileId)>) -> Suspects {
     let mut suspects = Suspects::default();
-    for fault in catalog.faults().into_iter().filter(|it| it.is_damage) {
-        let is_store = spec::StoreUrl::is_meant(&fault.location.to_string_lossy());
+    for (location, file) in files {
+        let is_store = spec::StoreUrl::is_meant(&location.to_string_lossy());
         let names = if is_store { &mut suspects.in_stores } else { &mut suspects.in_directories };
-        names.push(name(fault.file));
+        names.push(name(file));
     }
-    (suspects != Suspects::default()).then_some(suspects)
+    suspects
 }
 
 fn name(file: FileId) -> String {
@@ -122,7 +101,7 @@ pub(super) async fn examine(
         errors.extend(failed.iter().map(|why| format!("{}: {why}", dirs.location(&store))));
     }
     // Every host does this, because any of them may hold the cached listing of a store.
-    *cluster.backups.store_checks.lock() += 1;
+    cluster.backups.files.request(Request::Relist);
     let suspects = Some(Suspects { in_directories, in_stores: Vec::new() });
     let request = CheckBackupsRequest { id: String::new(), suspects };
     let hosts = if asks_others { catalog::other_hosts(cluster) } else { Vec::new() };

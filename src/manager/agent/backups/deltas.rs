@@ -99,9 +99,6 @@ async fn record_while_desired(cluster: &Arc<AgentContext>, endpoints: &Endpoints
         };
         {
             let mut state = cluster.backups.deltas.lock();
-            if state.activity.is_none() {
-                state.suspect = saved::SUSPECT.load(cluster);
-            }
             let progress_ms = state.activity.map_or_else(|| cluster.now_ms(), |it| it.progress_ms);
             state.activity = Some(Activity { progress_ms, every });
         }

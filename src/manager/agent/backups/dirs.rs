@@ -30,11 +30,8 @@ const FILE_SERVERS: [i128; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
 const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for an operation in a directory, plus one second for every `BYTES_A_SECOND`
 /// transferred.
-const WORK_MAX: Duration = Duration::from_secs(2 * 60);
+pub(super) const WORK_MAX: Duration = Duration::from_secs(2 * 60);
 pub(super) const BYTES_A_SECOND: u64 = 1 << 20;
-/// The most concurrent operations per directory, which limits the threads that a hanging one can
-/// occupy.
-const AT_ONCE: usize = 3;
 
 /// When a directory is checked against `agent.toml`, which resolves every path named there.
 #[derive(Debug, Clone, Copy)]
@@ -172,8 +169,7 @@ impl BackupDirs {
 
     /// Names a store in a message. A directory gets this host's name.
     pub(super) fn location(&self, store: &Store) -> String {
-        let host = self.cluster.host.name().filter(|_| store.is_local());
-        format!("{}{}", host.map_or_default(|it| format!("{it}:")), store.dir().display())
+        store.name_on(self.cluster.host.name())
     }
 
     /// A temporary path that is unique to this host and cluster.
@@ -339,11 +335,16 @@ pub(super) async fn in_dir<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let slots = {
-        let mut dirs = cluster.backups.dirs.lock();
-        let entry = dirs.entry(dir.to_owned());
-        entry.or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone()
-    };
+    in_slots(cluster.backups.directory(dir).slots, dir, limit, work).await
+}
+
+/// Like [`in_dir`], for work that does not share the directory's own slots.
+pub(super) async fn in_slots<T: Send + 'static>(
+    slots: Arc<Semaphore>,
+    dir: &Path,
+    limit: Duration,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, BackupError> {
     let done = async {
         let permit = slots.acquire_owned().await.map_err(io::Error::other)?;
         let done = host::blocking(move || {

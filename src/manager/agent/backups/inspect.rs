@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backup::{BackupId, Catalog, Directory, FileId, ListedLocation};
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 use tonic::Status;
 use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing};
 
@@ -15,11 +15,13 @@ use super::{
     dirs::BackupDirs,
     error::{BackupError, Failure},
     metered, remote,
-    repair::refill,
     verify::{Copies, verify},
 };
 use crate::{
-    cluster::AgentContext,
+    cluster::{
+        AgentContext,
+        backup_files::{Repaired, Request},
+    },
     forward::{Hosts, ask_all},
     progress::{ProgressSender, ProgressStream, forwarded, in_task},
 };
@@ -187,7 +189,6 @@ pub(crate) async fn check_files(
 /// Reads this host's copies of a backup and the later deltas, and refills what is damaged or missing.
 async fn check_here(dirs: &BackupDirs, id: BackupId) -> CheckBackupsResponse {
     let mut response = CheckBackupsResponse::default();
-    *dirs.cluster.backups.store_checks.lock() += 1;
     for store in &dirs.stores {
         let checked = async {
             let source = dirs.on(store, Directory::listed).await?;
@@ -195,14 +196,24 @@ async fn check_here(dirs: &BackupDirs, id: BackupId) -> CheckBackupsResponse {
             let backup = backups.filter(|it| it.id == id).map(|it| FileId::Backup(it.id));
             let report = scrub(dirs, &source, backup.chain(later_deltas(&source, id)).collect());
             let report = report.await?;
-            let (errors, summary) = refill(dirs, store, &[id].into()).await?;
             let warnings = report.damage.iter().map(|damage| format!("warning: {damage}"));
-            response.notes.extend(warnings.chain(summary));
-            Ok::<_, BackupError>(report.unreadable.into_values().chain(errors).collect())
+            response.notes.extend(warnings);
+            Ok::<_, BackupError>(report.unreadable.into_values().collect())
         };
         let errors: Vec<String> = checked.await.unwrap_or_else(|why| vec![why.to_string()]);
         let location = format!("{}:{}", dirs.host, store.dir().display());
         response.errors.extend(errors.iter().map(|why| format!("{location}: {why}")));
+    }
+    let (sender, repaired) = oneshot::channel();
+    dirs.cluster.backups.files.request(Request::Repair(sender));
+    match timeout(CHECK_MAX, repaired).await {
+        Ok(Ok(Repaired { refilled, errors })) => {
+            response.notes.extend(refilled);
+            response.errors.extend(errors.iter().map(|why| format!("host {}: {why}", dirs.host)));
+        }
+        _ => response
+            .errors
+            .push(format!("host {}: the repair of its directories has not ended", dirs.host)),
     }
     response
 }

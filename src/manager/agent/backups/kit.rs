@@ -11,28 +11,28 @@ use std::{
     time::Duration,
 };
 
-use backup::{Directory, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, is_unusable_kit};
+use backup::{Directory, FileId, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, is_unusable_kit};
 use control::ControlState;
 use disk::Disk;
 use host::KitReport;
 use host::problem::ProblemCode;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use spec::{BackupSpec, ClusterSpec};
+use spec::{BackupSpec, ClusterSpec, StoreUrl};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 
 use super::{
-    POLL_INTERVAL, binaries, destination::Destination, dirs, error::BackupError, remote,
-    space::survey::device, upload::recheck::find_loss,
+    POLL_INTERVAL, binaries, destination::Destination, dirs, error::BackupError,
+    files::measure::device, remote,
 };
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
     certificate_dirs,
-    cluster::AgentContext,
+    cluster::{AgentContext, backup_files::Request},
     group_membership::catch_up::catch_up,
 };
 
@@ -124,7 +124,8 @@ async fn maintain(cluster: Arc<AgentContext>, to: Destination) {
         let spec = cluster.spec().ok().flatten();
         let bundle = spec.map(|spec| certificate_dirs::bundle(&cluster, &spec));
         // A new backup also causes a check, so that `backup create` replaces a deleted kit.
-        let inputs = Some((stamp(&state), bundle, state.backup.clone()));
+        let emptied = cluster.backups.files.view().emptied;
+        let inputs = Some((stamp(&state), bundle, state.backup.clone(), emptied));
         if inputs != checked || Instant::now() >= due {
             if matches!(to, Destination::Store(_)) && cluster.leader_term().is_none() {
                 sleep(FOLLOWER_DELAY).await;
@@ -232,7 +233,7 @@ pub(crate) async fn check_stores(cluster: &AgentContext) -> Vec<String> {
         let cause = match timeout(READ_MAX, Box::pin(read)).await {
             Ok(Ok((true, None))) => return None,
             Ok(Ok((false, _))) => "its rebuild kit is missing".to_owned(),
-            Ok(Ok((true, Some(loss)))) => loss.to_string(),
+            Ok(Ok((true, Some(loss)))) => loss,
             Ok(Err(error)) => error.to_string(),
             Err(_elapsed) => format!("no answer within {READ_MAX:?}"),
         };
@@ -240,6 +241,24 @@ pub(crate) async fn check_stores(cluster: &AgentContext) -> Vec<String> {
         Some(format!("cannot confirm a {purpose} from {url}: {cause}"))
     });
     futures::future::join_all(checks).await.into_iter().flatten().collect()
+}
+
+/// Why the latest state cannot be restored from a store to which this agent uploads.
+async fn find_loss(cluster: &AgentContext, url: &StoreUrl) -> Result<Option<String>, BackupError> {
+    let Some(known) = cluster.backups.files.view().stores.get(url).cloned() else {
+        return Ok(None);
+    };
+    let gap = known.inventory.gap_after();
+    let lost =
+        remote::blocking(move || Ok(backup::first_loss(&known.store, &known.inventory)?)).await?;
+    let after = match lost.inspect(|_| cluster.backups.files.request(Request::Relist)) {
+        Some(FileId::Backup(_)) => {
+            return Ok(Some("its latest backup is missing or damaged".to_owned()));
+        }
+        Some(FileId::Delta(id)) => Some(id.after),
+        None => gap,
+    };
+    Ok(after.map(|after| format!("it lacks deltas after revision {after}")))
 }
 
 /// The kit of a serving cluster, without its time and CA bundle.

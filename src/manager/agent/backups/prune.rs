@@ -1,33 +1,20 @@
-//! Applies the applied spec's retention: after each backup, and for `backup prune`.
+//! `backup prune`: applies the retention at once, and reports the verdict on each backup.
 
 use std::{io, sync::Arc};
 
-use backup::{Backup, Directory, Evaluated, FileId, Verified};
-use control::BackupRecord;
+use backup::{Directory, Evaluated, FileId};
 use spec::BackupSpec;
 use tokio::sync::oneshot;
 use tonic::Status;
 use wire::agentpb::{PruneBackupsRequest, PruneBackupsResponse};
 
-use super::{
-    catalog,
-    dirs::BackupDirs,
-    error::{BackupError, Failure},
-    remote,
-};
+use super::{catalog, dirs::BackupDirs, error::BackupError, remote};
 use crate::{
     admission::Operation,
-    cluster::{AgentContext, lane::LaneWork},
+    cluster::{AgentContext, backup_files::Request, lane::LaneWork},
     forward::{Hosts, ask_all},
     progress::forwarded,
 };
-
-/// Applies the retention rules to this host's directories, and stores the verification result from
-/// the control log in them.
-pub(super) async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupError> {
-    let errors = prune_directories(dirs, record).await.errors;
-    if errors.is_empty() { Ok(()) } else { Err(Failure::Directories(errors).into()) }
-}
 
 /// The applied rules, unless a recovery has started that may read the files.
 fn current_rules(cluster: &AgentContext) -> Option<BackupSpec> {
@@ -35,7 +22,7 @@ fn current_rules(cluster: &AgentContext) -> Option<BackupSpec> {
     cluster.spec().ok()??.backup.clone()
 }
 
-async fn prune_directories(dirs: &BackupDirs, record: &BackupRecord) -> PruneBackupsResponse {
+async fn prune_directories(dirs: &BackupDirs) -> PruneBackupsResponse {
     let mut report = PruneBackupsResponse::default();
     let _guard = dirs.cluster.backups.lane.enter(LaneWork::Upkeep).await;
     // The retention may have been raised while the lock was held by a backup.
@@ -46,28 +33,11 @@ async fn prune_directories(dirs: &BackupDirs, record: &BackupRecord) -> PruneBac
     };
     let now_s = dirs.cluster.now_ms() / 1000;
     for store in &dirs.stores {
-        let (owned, rules, record) = (store.clone(), rules.for_dirs(), record.clone());
-        let work = move || {
-            copy_verification(&owned, &record)?;
-            prune_store(&owned, &rules, now_s)
-        };
+        let (owned, rules) = (store.clone(), rules.for_dirs());
+        let work = move || prune_store(&owned, &rules, now_s);
         add(&mut report, &dirs.location(store), dirs.work(store.dir(), work).await);
     }
     report
-}
-
-fn copy_verification(store: &Directory, record: &BackupRecord) -> io::Result<()> {
-    let Some((Ok(id), at_ms)) = record.verified.as_ref().map(|(id, at)| (id.parse(), *at)) else {
-        return Ok(());
-    };
-    // Two hosts may take different snapshots with one ID, and only one of them may be confirmed.
-    let is_new = |it: Backup| {
-        it.verified.is_none() && it.whole().is_some_and(|it| it.confirmed(false).is_ok())
-    };
-    if store.find(id)?.is_some_and(is_new) {
-        store.note_verified(id, &Verified::recorded(at_ms, record.verification_level))?;
-    }
-    Ok(())
 }
 
 fn prune_store(store: &Directory, rules: &BackupSpec, now_s: u64) -> io::Result<Evaluated> {
@@ -92,8 +62,7 @@ fn add(report: &mut PruneBackupsResponse, location: &str, pruned: Result<Evaluat
 /// spec is certain to be the latest.
 async fn prune_here(cluster: &Arc<AgentContext>) -> Result<PruneBackupsResponse, Status> {
     let dirs = BackupDirs::of(cluster).await?;
-    let record = cluster.control.state().backup.clone().unwrap_or_default();
-    let mut report = prune_directories(&dirs, &record).await;
+    let mut report = prune_directories(&dirs).await;
     report.errors.extend(dirs.faults.iter().map(|why| format!("host {}: {why}", dirs.host)));
     let rules = current_rules(cluster).filter(|it| *it == dirs.spec);
     let Some(rules) = rules.filter(|_| cluster.leader_term().is_some()) else { return Ok(report) };
@@ -104,7 +73,6 @@ async fn prune_here(cluster: &Arc<AgentContext>) -> Result<PruneBackupsResponse,
         let pruned = remote::blocking(move || Ok(prune_store(&store, &rules, now_s)?)).await;
         add(&mut report, &location, pruned);
     }
-    *cluster.backups.store_checks.lock() += 1;
     Ok(PruneBackupsResponse { covers_stores: true, ..report })
 }
 
@@ -122,7 +90,11 @@ pub(crate) async fn prune_on_request(
     });
     // A caller that disconnects must not release the lock while files are being deleted.
     let (shared, (sender, own)) = (cluster.clone(), oneshot::channel());
-    host::spawn(async move { drop(sender.send(Box::pin(prune_here(&shared)).await)) });
+    host::spawn(async move {
+        let report = Box::pin(prune_here(&shared)).await;
+        shared.backups.files.request(Request::Relist);
+        drop(sender.send(report));
+    });
     let (own, others) = tokio::join!(own, others);
     let mut report = match own.map_err(|error| Status::internal(error.to_string()))? {
         Err(status) if hosts.is_empty() => return Err(status),

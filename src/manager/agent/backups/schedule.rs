@@ -1,23 +1,21 @@
-//! The task that keeps this host's directories current, and runs the jobs that `agenda` chooses.
+//! The task that runs the jobs that `agenda` chooses.
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{BackupId, Keyring};
+use backup::BackupId;
 use control::BackupRecord;
 use host::problem::ProblemCode;
-use spec::{BackupSpec, Retention};
+use spec::BackupSpec;
 use tokio::time::Instant;
 
 use super::{
     POLL_INTERVAL,
     agenda::{Agenda, Job, RETRY_MIN, Rival, Situation},
-    copy,
+    catalog,
     deltas::Triggers,
     dirs::BackupDirs,
     leftovers::Leftovers,
-    note_failure,
-    prune::prune,
-    reverify,
+    note_failure, reverify,
     take::{self, BackupKind, Taken},
     verify::verify_and_log,
 };
@@ -32,10 +30,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     agenda: Agenda,
-    /// The record, rules and keys for which the directories were last pruned and filled.
-    maintained_for: Option<(BackupRecord, Retention, Keyring)>,
-    /// When pruning or copying last failed.
-    maintenance_failed: Option<Instant>,
+    /// The gains of disk space that the agenda knows of.
+    reliefs: u64,
     triggers: Triggers,
     /// Earlier backups that may still need a verification.
     reverify: reverify::Queue,
@@ -56,12 +52,13 @@ impl Periodic for Schedule {
         }
         match BackupDirs::polled(cluster).await {
             Ok(dirs) => {
-                // The round publishes its warning itself, before it starts a backup.
+                // A round may take hours, so the warning comes first.
+                let faults = Some(dirs.faults.join("; ")).filter(|it| !it.is_empty());
+                cluster.tasks.set_warning(Self::NAME, Self::PROBLEM, faults);
                 self.round(&dirs).await;
                 Round::Skipped
             }
             Err(reason) => {
-                self.maintenance_failed = Some(Instant::now());
                 if self.is_missed(cluster) {
                     note_failure(cluster, None, &reason).await;
                 }
@@ -69,22 +66,22 @@ impl Periodic for Schedule {
             }
         }
     }
-
-    fn suspend(&mut self, _cluster: &AgentContext) {
-        self.maintained_for = None;
-    }
 }
 
 impl Schedule {
     async fn round(&mut self, dirs: &BackupDirs) {
         let (cluster, record) = (&dirs.cluster, &latest(&dirs.cluster));
-        if std::mem::take(&mut cluster.backups.space.lock().has_improved) {
+        let files = cluster.backups.files.view();
+        if std::mem::replace(&mut self.reliefs, files.reliefs) != files.reliefs {
             self.agenda.retry();
         }
         Box::pin(self.leftovers.remove(dirs)).await;
-        if self.maintain_directories(dirs, record).await {
+        // The jobs and their reasons depend on this host's copy of the latest backup.
+        if files.fetched != Some(record.taken.as_ref().and_then(|(taken, _)| taken.id.parse().ok()))
+        {
             return;
         }
+        self.agenda.has_other_keys = files.has_other_keys;
         let reasons = self.triggers.review(dirs, record).await;
         self.reverify.step(dirs, record).await;
         let at = situation(cluster, record, &dirs.spec, dirs.epoch);
@@ -106,7 +103,6 @@ impl Schedule {
         let id = taken.as_ref().ok().map(|it| it.id).filter(|_| dirs.spec.verify);
         self.reverify.last_taken = id.or(self.reverify.last_taken);
         if leads {
-            self.agenda.has_other_keys &= taken.is_err();
             let taken = taken.and_then(Taken::everywhere);
             self.agenda.ended(taken.is_ok(), Instant::now());
             if let Err(reason) = taken {
@@ -149,45 +145,6 @@ impl Schedule {
         let at = situation(cluster, &record, desired, lineage.epoch.get());
         at.leads && self.agenda.is_due(at)
     }
-
-    /// Prunes the directories, copies the last backup into each, and updates this host's warning.
-    /// Returns whether a new backup has interrupted the copy.
-    async fn maintain_directories(&mut self, dirs: &BackupDirs, record: &BackupRecord) -> bool {
-        let rules = (record.clone(), dirs.spec.for_dirs().keep, dirs.keyring.clone());
-        let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
-        let is_sound = self.maintenance_failed.is_none() && dirs.faults.is_empty();
-        if is_waiting || is_sound && self.maintained_for.as_ref() == Some(&rules) {
-            return false;
-        }
-        // Prune first, because a directory may be too full for the copy.
-        let mut faults = dirs.faults.clone();
-        faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()));
-        let fetched = copy::fetch_last(dirs, record).await;
-        match &fetched {
-            Ok(copy::Fetched::Copied) => {
-                faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()));
-            }
-            Ok(copy::Fetched::Interrupted) => return true,
-            Ok(_) => {}
-            Err(error) => faults.push(error.to_string()),
-        }
-        self.maintenance_failed = (!faults.is_empty()).then(Instant::now);
-        self.maintained_for = Some(rules);
-        let kept = dirs.manifests().await;
-        let last = record.taken.as_ref().map(|(taken, _)| &taken.id);
-        let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
-        *dirs.cluster.backups.uncopied.lock() =
-            fetched.as_ref().err().filter(|_| last.is_none()).map(ToString::to_string);
-        self.agenda.has_other_keys = matches!(fetched, Ok(copy::Fetched::SkippedPlain))
-            || last.is_some_and(|it| it.recipients != dirs.keyring.recipients());
-        faults.extend(dirs.keyring.missing_key(&kept));
-        dirs.cluster.tasks.set_warning(
-            Self::NAME,
-            Self::PROBLEM,
-            (!faults.is_empty()).then(|| faults.join("; ")),
-        );
-        false
-    }
 }
 
 fn latest(cluster: &AgentContext) -> BackupRecord {
@@ -211,7 +168,7 @@ fn situation<'a>(
 /// Whether the rival is working on a backup, or has finished one since `record` was read.
 async fn is_busy(cluster: &AgentContext, rival: Rival<'_>, record: &BackupRecord) -> bool {
     match (rival, cluster.spec()) {
-        (Rival::Host(host), _) => copy::is_busy(cluster, host).await == Some(true),
+        (Rival::Host(host), _) => catalog::is_busy(cluster, host).await,
         (Rival::Any, Ok(Some(spec))) => {
             let answers = Box::pin(hosts::ask_all_hosts(cluster, &spec, None)).await;
             answers.iter().flat_map(|answer| &answer.facts).any(|facts| facts.takes_backup)

@@ -23,7 +23,7 @@ use super::{
     v2_keys,
 };
 use crate::{
-    cluster::{AgentContext, lane::LaneWork},
+    cluster::{AgentContext, backup_files::Request, lane::LaneWork},
     maintenance::comparison::confirm::voters,
     member_snapshot::{Reception, describe},
     progress::ProgressSender,
@@ -89,7 +89,6 @@ pub(super) async fn take(
         let work = match work {
             LaneWork::Backup => "another backup".to_owned(),
             LaneWork::Verification => "a verification".to_owned(),
-            LaneWork::Copy(id) => format!("the copy of backup {id}"),
             LaneWork::Upkeep | LaneWork::Maintenance => "maintenance".to_owned(),
         };
         progress.waiting(format!("waiting for {work} on the agent's host"));
@@ -278,6 +277,7 @@ async fn store(
                 }
                 stored = Some(manifest);
                 dirs.remember(store).await;
+                dirs.cluster.backups.files.request(Request::Poll);
             }
             Err(error) => faults.push(format!("{}: {error}", dir.display())),
         }

@@ -23,7 +23,7 @@ use super::{
     metered, note, note_failure, remote,
 };
 use crate::{
-    cluster::{AgentContext, lane::LaneWork},
+    cluster::{AgentContext, backup_files::Request, lane::LaneWork},
     maintenance::comparison::confirm,
     progress::ProgressSender,
 };
@@ -125,7 +125,7 @@ pub(super) async fn verify(
         }
     }
     if !damage.is_empty() {
-        *cluster.backups.store_checks.lock() += 1;
+        cluster.backups.files.request(Request::Relist);
         return Err(
             recorded_failure(cluster, Some(id), damaged(id, damage, has_intact).into()).await
         );

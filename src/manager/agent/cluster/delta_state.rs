@@ -25,11 +25,6 @@ pub(crate) struct DeltaState {
     pub(crate) activity: Option<Activity>,
     /// Whether this host has no backup of the current epoch for deltas to follow.
     pub(crate) lacks_backup: bool,
-    /// The deltas up to this state may come from an outvoted member, and await a comparison with a
-    /// backup that reaches it.
-    pub(crate) suspect: Option<BackupId>,
-    /// A disagreement between deltas that the comparison has not resolved, or why it failed.
-    pub(crate) conflict: Option<String>,
     /// The latest gap.
     pub(crate) gap: Option<Gap>,
     /// The last error since the recorder made progress.
@@ -178,7 +173,6 @@ impl DeltaState {
                 failure.reason
             ));
         }
-        warnings.extend(self.conflict.clone());
         if let Some(node) = &self.unreached {
             warnings.push(format!(
                 "deltas are recorded from another host's member, because a watch on {node} does not catch up. Check the load and the log of {node}"

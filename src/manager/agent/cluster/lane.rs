@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Weak};
 
-use backup::BackupId;
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
@@ -10,8 +9,6 @@ use tokio::sync::MutexGuard;
 pub(crate) enum LaneWork {
     Backup,
     Verification,
-    /// The copy of another host's backup.
-    Copy(BackupId),
     /// A short change or listing of the directories.
     Upkeep,
     /// A compaction or a defragmentation, during which no backup may start.
@@ -63,15 +60,9 @@ impl Lane {
         self.queue().into_iter().find(|work| *work != LaneWork::Upkeep)
     }
 
-    /// Whether a backup is being taken, verified or copied.
+    /// Whether a backup is being taken or verified.
     pub(crate) fn is_backing_up(&self) -> bool {
         self.current().is_some_and(|work| work != LaneWork::Maintenance)
-    }
-
-    /// The backup that is being copied.
-    pub(crate) fn copied(&self) -> Option<BackupId> {
-        let LaneWork::Copy(id) = self.current()? else { return None };
-        Some(id)
     }
 }
 

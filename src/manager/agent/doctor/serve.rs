@@ -56,7 +56,7 @@ pub(crate) async fn answer(
         let remedy = "check the store and any proxy, then run `etcd-manager backup create`";
         let finding = |text| Finding::warning(Check::Backups, text, remedy).on(own);
         diagnosis.findings.extend(faults.into_iter().map(finding));
-        let forecasts = cluster.backups.space.lock().forecasts.clone();
+        let forecasts = cluster.backups.files.view().forecasts.clone();
         diagnosis
             .findings
             .extend(forecasts.into_iter().map(|it| Finding::passed(Check::Backups, it).on(own)));

@@ -9,10 +9,9 @@ use parking_lot::Mutex;
 use tls::TlsError;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
-    BackupChunk, BackupLocation, BackupRequest, BeginRequest, EnlistRequest, GiveUpRequest,
-    GreetRequest, GreetResponse, ImageChunk, ImageRequest, InterruptRequest, LookRequest,
-    PostRequest, PrepareDataRequest, PrepareRequest, WitnessRequest, agent_client::AgentClient,
-    peers_client::PeersClient,
+    BackupLocation, BeginRequest, EnlistRequest, GiveUpRequest, GreetRequest, GreetResponse,
+    ImageChunk, ImageRequest, InterruptRequest, LookRequest, PostRequest, PrepareDataRequest,
+    PrepareRequest, WitnessRequest, agent_client::AgentClient, peers_client::PeersClient,
 };
 
 use crate::group::{
@@ -345,16 +344,6 @@ impl Peers {
         // On the shared connection, Raft messages and pings would wait behind the image.
         let channel = self.patient_channel(target)?;
         bounded(IMAGE_MAX, PeersClient::new(channel).image(request)).await
-    }
-
-    /// Streams a backup from that host. The caller must bound the wait for each chunk.
-    pub(crate) async fn backup(
-        &self,
-        target: Target<'_>,
-        request: BackupRequest,
-    ) -> Result<Streaming<BackupChunk>, PeerError> {
-        let channel = self.patient_channel(target)?;
-        bounded(IMAGE_MAX, PeersClient::new(channel).backup(request)).await
     }
 
     /// Returns a host's facts, and the times by its clock at which it received and answered the

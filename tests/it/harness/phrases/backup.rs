@@ -130,7 +130,7 @@ pub(crate) fn and_more(count: impl Display) -> String {
 pub(crate) const LACKS_DELTAS: &str = "it lacks deltas after revision";
 pub(crate) const UPLOAD_STALLED: &str = "has stalled and is being retried";
 pub(crate) const REBUILD_POSSIBLE: &str = "can be rebuilt from";
-pub(crate) const RESUMING_COPY: &str = "resuming the copy of backup";
+pub(crate) const RESUMING_COPY: &str = "resuming the copy of";
 pub(crate) const STOPPED_COPYING: &str = "stopped copying backup";
 pub(crate) const UPLOAD_WAITS: &str = "the upload waits for host";
 pub(crate) const NO_LATER_WRITES: &str = "No writes are recorded after revision";

@@ -28,7 +28,7 @@ use crate::{
         error::BackupError,
         remote,
     },
-    cluster::{AgentContext, summaries::summarise},
+    cluster::AgentContext,
 };
 
 const READ_MAX: Duration = Duration::from_secs(60);
@@ -119,11 +119,10 @@ pub(super) async fn list(
         inventory.recorded = recorded.filter(|_| is_own && store.is_local());
     }
     if stores == StoreListing::Cached {
-        let listings = cluster.backups.store_listings.lock();
-        sources.extend(listings.values().map(|listing| match detail {
-            Detail::Files => listing.clone(),
-            Detail::Summary => summarise(listing),
-        }));
+        sources.extend(cluster.backups.files.view().stores.values().map(|it| (**it).clone()));
+    }
+    if detail == Detail::Summary {
+        sources.iter_mut().for_each(|it| it.inventory.summarise());
     }
     Listed { sources, problems }
 }
@@ -138,26 +137,22 @@ async fn list_directory(
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     let own = uuid.zip(scope.desired.as_ref());
     let own = own.map(|(uuid, desired)| in_directory(cluster, desired, to, (&name, &uuid)).store());
-    let summaries = cluster.backups.summaries.clone();
+    let polled = own.as_ref().map(|it| cluster.backups.directory(it.dir()).polled);
     in_dir(cluster, to, CHECK_MAX, move || {
         host.desired.permits_backup(&directory).map_err(io::Error::other)?;
         let (now, mut listed) = (host.settings.clock.now(), Listed::default());
-        if detail == Detail::Summary
-            && let Some(cached) = own.clone().and_then(|own| summaries.cached(own, now))
+        if let (Detail::Summary, Some(own), Some(polled)) = (detail, &own, polled)
+            && own.exists().unwrap_or(false)
         {
-            return Ok(Listed { sources: vec![cached], ..listed });
+            return Ok(Listed { sources: vec![polled.lock().poll(own.clone(), now)?.0], ..listed });
         }
         let found = match stores_in(&host.settings.disk, &directory, Some(&name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             found => found.unwrap_or_else(|error| vec![Err(error)]),
         };
-        let list = |store| match detail {
-            Detail::Files => ListedLocation::list(store),
-            Detail::Summary => Ok(summarise(&summaries.list(store, now)?)),
-        };
         for store in found.into_iter().filter(|it| !it.as_ref().is_ok_and(|it| !it.is_named(&name)))
         {
-            match store.and_then(list) {
+            match store.and_then(ListedLocation::list) {
                 Ok(source) => listed.sources.push(source),
                 Err(error) => listed.problems.push(error.to_string()),
             }
@@ -200,14 +195,15 @@ pub(super) async fn read(
     cluster: &AgentContext,
     request: ReadBackupFileRequest,
 ) -> Result<Bytes, Status> {
-    let ReadBackupFileRequest { location, name, offset, directories, .. } = request;
+    let ReadBackupFileRequest { location, name, offset, length, directories, .. } = request;
+    let length = usize::try_from(length).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
     let (store, to) = find(cluster, &location, directories.as_ref()).await?;
     let (host, directory) = (cluster.host.clone(), to.clone());
     let read = in_dir(cluster, &to, READ_MAX, move || {
         if store.is_local() {
             host.desired.permits_backup(&directory).map_err(io::Error::other)?;
         }
-        Ok(store.read_chunk(&name, offset))
+        Ok(store.read_chunk(&name, offset, length))
     });
     read.await.map_err(|error| Status::unavailable(error.to_string()))?.map_err(|error| match error
         .kind()

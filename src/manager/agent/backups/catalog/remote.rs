@@ -175,13 +175,14 @@ impl RemoteFiles for AgentFiles {
         Ok(inventory.deltas.into_iter().map(|(id, bytes)| (id.to_string(), bytes)).collect())
     }
 
-    fn read(&self, name: &str, offset: u64) -> io::Result<Bytes> {
+    fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Bytes> {
         let (host, location) = (self.host.clone(), self.location.clone());
         let request = ReadBackupFileRequest {
             host,
             location,
             name: name.to_owned(),
             offset,
+            length: length as u64,
             directories: self.directories.clone(),
         };
         let (mut agent, pace) = (self.agent.clone(), self.pace.clone());
@@ -197,6 +198,7 @@ impl RemoteFiles for AgentFiles {
                     // A status from the agent has no source.
                     Err(status) if status.source().is_some() && may_retry() => {
                         tokio::time::sleep(RETRY_DELAY).await;
+                        tracing::info!("resuming the copy of {} at byte {offset}", request.name);
                     }
                     response => break response?,
                 }

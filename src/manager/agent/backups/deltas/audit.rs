@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::directories::coverage_of_each;
 use crate::{
-    backups::{catalog::Detail, dirs::BackupDirs},
-    cluster::delta_state::Gap,
+    backups::dirs::BackupDirs,
+    cluster::{backup_files::Request, delta_state::Gap},
 };
 
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -27,8 +27,7 @@ impl Audit {
     /// Runs the check if it is due.
     pub(super) async fn step(&mut self, dirs: &BackupDirs) {
         let backups = &dirs.cluster.backups;
-        let is_refilling =
-            !backups.lane.queue().is_empty() || backups.refill_lock.try_lock().is_err();
+        let is_refilling = !backups.lane.queue().is_empty() || backups.files.view().is_repairing;
         if is_refilling || self.due.is_some_and(|due| Instant::now() < due) {
             return;
         }
@@ -37,7 +36,7 @@ impl Audit {
             Some(gap) if was_suspicious => dirs.cluster.backups.deltas.lock().open_gap(gap),
             Some(_) => {
                 self.is_suspicious = true;
-                dirs.cluster.backups.repair_now.notify_one();
+                dirs.cluster.backups.files.request(Request::Poll);
             }
             None => {}
         }
@@ -51,8 +50,7 @@ async fn shortfall(dirs: &BackupDirs) -> Option<Gap> {
         let state = dirs.cluster.backups.deltas.lock();
         state.until_ms.map(|_| state.revision)?
     };
-    let listed: Result<Vec<_>, _> =
-        coverage_of_each(dirs, Detail::Summary).await.into_iter().collect();
+    let listed: Result<Vec<_>, _> = coverage_of_each(dirs).await.into_iter().collect();
     let listed = listed.ok().filter(|all| !all.is_empty() && dirs.faults.is_empty())?;
     let restorable_to = listed.into_iter().flatten().map(|it| it.restorable_to).max();
     let (epoch, after, reason) =

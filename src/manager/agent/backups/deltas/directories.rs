@@ -2,11 +2,10 @@
 
 use std::io;
 
-use backup::{BackupId, Directory, Manifest, PackedDelta, Position, WatchedDisk};
+use backup::{BackupId, Directory, Inventory, Manifest, PackedDelta, Position, WatchedDisk};
 use futures::future::join_all;
 
 use crate::backups::{
-    catalog::Detail,
     dirs::BackupDirs,
     error::{BackupError, Failure},
 };
@@ -22,28 +21,19 @@ pub(super) struct Coverage {
 
 /// The coverage of the directory that reaches furthest; `None` if no backup can be read.
 pub(super) async fn coverage(dirs: &BackupDirs) -> Option<Coverage> {
-    let found = coverage_of_each(dirs, Detail::Files).await.into_iter().flatten().flatten();
+    let found = coverage_of_each(dirs).await.into_iter().flatten().flatten();
     found.max_by_key(|it| (it.restorable_to.epoch, it.restorable_to.revision, it.backup.id))
 }
 
 /// The coverage of each directory, or the reason why it cannot be listed.
 pub(super) async fn coverage_of_each(
     dirs: &BackupDirs,
-    detail: Detail,
 ) -> Vec<Result<Option<Coverage>, BackupError>> {
     let listings = dirs.stores.iter().map(|store| {
         let (listed, cluster) = (store.store(), dirs.cluster.clone());
         dirs.work(store.dir(), move || {
-            let now = cluster.host.settings.clock.now();
-            let (deltas, backups) = match cluster
-                .backups
-                .summaries
-                .cached(listed.clone(), now)
-                .filter(|_| detail == Detail::Summary)
-            {
-                Some(summary) => (summary.inventory.deltas, summary.inventory.backups),
-                None => (listed.deltas()?, listed.list()?),
-            };
+            let Inventory { deltas, backups, .. } =
+                cluster.backups.list(listed, &cluster.host)?.inventory;
             let deltas: Vec<_> = deltas.into_iter().map(|(id, _)| id).collect();
             Ok(backups.into_iter().find_map(|backup| {
                 let restorable_to = backup.restorable_to(&deltas);
@@ -55,7 +45,7 @@ pub(super) async fn coverage_of_each(
     join_all(listings).await
 }
 
-/// Adds a delta to every directory, and returns one message for each that fails. The repair refills such a directory later.
+/// Adds a delta to every directory, and returns one message for each that fails. The reconciler refills such a directory later.
 pub(super) async fn add_to_all(dirs: &BackupDirs, delta: &PackedDelta) -> Vec<String> {
     let added = dirs.stores.iter().map(|store| async move {
         let added = tokio::select! {
@@ -96,21 +86,16 @@ pub(super) async fn clear(dirs: &BackupDirs) {
 
 async fn add(dirs: &BackupDirs, store: &Directory, delta: &PackedDelta) -> Result<(), BackupError> {
     let (to, new, host, disk) = (store.clone(), delta.clone(), dirs.host.clone(), dirs.disk());
-    let budget = dirs.cluster.backups.space.lock().budget(store.dir());
-    let summaries = dirs.cluster.backups.summaries.clone();
+    let budget = dirs.cluster.backups.files.view().budget(store.dir());
+    let polled = dirs.cluster.backups.directory(store.dir()).polled;
     let clock = dirs.cluster.host.settings.clock.clone();
     let work = move || {
         if !to.exists()? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         WatchedDisk::new(disk, budget.for_recording()).left_after(to.dir(), new.bytes())?;
-        let listed = summaries.take_deltas(to.dir(), clock.now());
-        let mut known = summaries
-            .add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host, listed))?;
-        if let Err(error) = to.merge_among(&mut known, &host) {
-            tracing::debug!("cannot merge the deltas in {}: {error}", to.dir().display());
-        }
-        Ok(())
+        let listed = polled.lock().deltas(&to, clock.now())?;
+        to.append_delta(new, &host, &listed)
     };
     dirs.work_on(store.dir(), delta.bytes(), work).await
 }

@@ -3,8 +3,10 @@
 use backup::BackupId;
 use tokio::time::{sleep, timeout};
 
-use super::saved::SUSPECT;
-use crate::{backups::POLL_INTERVAL, cluster::AgentContext};
+use crate::{
+    backups::POLL_INTERVAL,
+    cluster::{AgentContext, backup_files::Request},
+};
 
 /// Returns once the node's member is outvoted.
 pub(super) async fn until_outvoted(cluster: &AgentContext, node: &str) {
@@ -33,11 +35,14 @@ pub(super) async fn mark_suspect<F: Future<Output = ()>>(
             let new = found.iter().filter(|it| !known.contains(*it));
             if let Some(revision) = new.map(|(_, revision)| *revision).max() {
                 flush().await;
-                let compared = Some(BackupId { epoch, revision, at_s: 0 });
-                let suspect = cluster.backups.deltas.lock().recorded().max(compared);
-                let suspect = suspect.max(SUSPECT.load(cluster));
-                SUSPECT.store(cluster, suspect).await;
-                cluster.backups.deltas.lock().suspect = suspect;
+                let compared = BackupId { epoch, revision, at_s: 0 };
+                let suspect = cluster
+                    .backups
+                    .deltas
+                    .lock()
+                    .recorded()
+                    .map_or(compared, |it| it.max(compared));
+                cluster.backups.files.request(Request::Suspect(suspect));
             }
             known = found;
         }

@@ -21,6 +21,7 @@ use crate::{
         error::{BackupError, Failure},
         remote::blocking,
     },
+    cluster::backup_files::Request,
 };
 
 /// A delta is stored with unknown TTLs after no lookup has succeeded for this long. An election takes less.
@@ -155,6 +156,7 @@ impl<'a> Recorder<'a> {
         if let Some(complete_ms) = complete_ms {
             state.advance(complete_ms);
         }
+        self.dirs.cluster.backups.files.request(Request::Poll);
         Ok(())
     }
 

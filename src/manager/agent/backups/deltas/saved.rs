@@ -1,9 +1,8 @@
-//! The recorder's findings that must survive a restart of the agent. Each is a file in the state
+//! Findings about backups that must survive a restart of the agent. Each is a file in the state
 //! directory, and holds only for the cluster generation in which it was written.
 
-use std::{collections::BTreeMap, marker::PhantomData, path::PathBuf};
+use std::marker::PhantomData;
 
-use backup::BackupId;
 use base::Epoch;
 use host::problem::ProblemCode;
 use lineage::Access;
@@ -14,13 +13,6 @@ use crate::cluster::AgentContext;
 
 /// The access control that was last observed.
 pub(crate) const ACCESS: Saved<Access> = Saved("recorder-access", PhantomData);
-/// The state up to which deltas may come from an outvoted member.
-pub(crate) const SUSPECT: Saved<BackupId> = Saved("recorder-suspect", PhantomData);
-/// By directory, the state up to which deltas were deleted to free disk space.
-pub(crate) const TRIMMED: Saved<BTreeMap<PathBuf, BackupId>> =
-    Saved("recorder-trimmed", PhantomData);
-/// By directory, the first backup that did not fit and is kept only until it has been uploaded and superseded.
-pub(crate) const STAGED: Saved<BTreeMap<PathBuf, BackupId>> = Saved("backups-staged", PhantomData);
 
 const VERSION: u32 = 1;
 

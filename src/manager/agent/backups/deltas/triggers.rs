@@ -33,9 +33,7 @@ impl Triggers {
     ) -> Vec<Reason> {
         let cluster = &dirs.cluster;
         self.audit.step(dirs).await;
-        let lacks_space = record.taken.as_ref().is_some_and(|(taken, _)| {
-            cluster.backups.space.lock().outgrown.as_ref() == Some(&taken.id)
-        });
+        let files = cluster.backups.files.view();
         announce_gap(cluster).await;
         let (has_gap, auth) = {
             let state = cluster.backups.deltas.lock();
@@ -53,7 +51,7 @@ impl Triggers {
             let lacks = auth.as_ref().is_some_and(|(it, _)| !is_captured(*it, &found.backup.facts));
             let since_ms = state.auth_uncaptured_ms.unwrap_or_else(|| cluster.now_ms());
             // The backup that is being copied may have the changes.
-            let is_copying = cluster.backups.lane.copied().is_some();
+            let is_copying = files.copied.is_some();
             state.auth_uncaptured_ms = (lacks && !is_copying).then_some(since_ms);
             self.captured = auth.filter(|_| !lacks);
         }
@@ -61,9 +59,9 @@ impl Triggers {
         let latest = record.taken.as_ref().and_then(|(taken, _)| taken.id.parse().ok());
         let needs = [
             (Reason::Gap, state.has_open_gap()),
-            (Reason::Space, lacks_space),
+            (Reason::Space, latest.is_some() && files.outgrown == latest),
             (Reason::Auth, state.auth_uncaptured_ms.is_some()),
-            (Reason::Suspect, state.suspect > latest),
+            (Reason::Suspect, files.awaited > latest),
             (Reason::First, state.lacks_backup),
         ];
         needs.into_iter().filter_map(|(reason, holds)| holds.then_some(reason)).collect()

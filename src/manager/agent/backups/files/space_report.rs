@@ -1,26 +1,60 @@
 //! Describes a file system's budget for `status` and `doctor`.
 
-use backup::budget::Forecast;
+use std::{collections::BTreeMap, path::PathBuf};
+
+use backup::{
+    BackupId,
+    budget::Forecast,
+    reconcile::{Measurement, Volume},
+};
 use base::shown_bytes;
 use host::problem::{Problem, ProblemCode};
 
-use super::survey::{Survey, Volume};
-use crate::backups::{deltas::saved::TRIMMED, dirs::BackupDirs};
+use crate::backups::dirs::BackupDirs;
 
 const SET_KEY: &str =
     "Set `fit-disk = true` under [backup], so that the agents delete older backups as needed";
 
-/// Returns the problem of a file system, or else its forecast. `has_off_host` tells whether another
-/// destination keeps the history that does not fit here.
+/// By directory, the state up to which deltas were deleted to free disk space.
+type Trimmed = BTreeMap<PathBuf, BackupId>;
+
+#[derive(Debug)]
+pub(super) struct Assessment {
+    pub(super) problems: Vec<Problem>,
+    /// Set if the forecast is no problem.
+    pub(super) forecast: Option<String>,
+    /// The latest backup, if another one should be taken early.
+    pub(super) outgrown: Option<BackupId>,
+}
+
 pub(super) fn assess(
     dirs: &BackupDirs,
     volume: &Volume,
-    survey: &Survey,
+    measured: &Measurement,
+    trimmed: &Trimmed,
+    volumes: &[Volume],
+) -> Assessment {
+    let has_off_host = !dirs.spec.stores.is_empty()
+        || volume.is_on_host && volumes.iter().any(|it| !it.is_on_host);
+    let (problems, forecast) = describe(dirs, measured, trimmed, has_off_host);
+    // More backups would only take more space while the last one is not verified.
+    let latest =
+        measured.listings[0].inventory.backups.first().filter(|it| it.is_trusted(dirs.spec.verify));
+    let is_outgrown = measured.budget.needs_early_backup(measured.free, measured.written);
+    Assessment { problems, forecast, outgrown: latest.filter(|_| is_outgrown).map(|it| it.id) }
+}
+
+/// Returns the problem of a file system, or else its forecast. `has_off_host` tells whether another
+/// destination keeps the history that does not fit here.
+fn describe(
+    dirs: &BackupDirs,
+    measured: &Measurement,
+    trimmed: &Trimmed,
     has_off_host: bool,
 ) -> (Vec<Problem>, Option<String>) {
-    let Survey { listings, budget, free, own, .. } = survey;
+    let (Measurement { listings, budget, free, .. }, own) = (measured, &measured.own());
     let (rules, now_s, path) =
-        (dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000, volume.path.display());
+        (dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000, listings[0].store.dir().display());
     let count = listings.len() as u64;
     let forecast =
         Forecast::new(&rules, budget.backup / count, &listings[0].inventory.deltas, now_s);
@@ -34,7 +68,7 @@ pub(super) fn assess(
     );
     let mut problems = Vec::new();
     if !has_off_host && *free < budget.for_refill() {
-        problems.extend(trimmed(dirs, survey));
+        problems.extend(trimmed_deltas(dirs, measured, trimmed));
     }
     let remedy = if *free < budget.for_work() {
         for_shortage(rules.fit_disk)
@@ -89,10 +123,9 @@ fn for_retention(fit_disk: bool, limit: Option<u64>) -> String {
 }
 
 /// A warning for each directory that still lacks deltas that were deleted for space.
-fn trimmed(dirs: &BackupDirs, survey: &Survey) -> Vec<Problem> {
-    let trimmed = TRIMMED.load(&dirs.cluster).unwrap_or_default();
+fn trimmed_deltas(dirs: &BackupDirs, measured: &Measurement, trimmed: &Trimmed) -> Vec<Problem> {
     let oldest = (dirs.cluster.now_ms() / 1000).saturating_sub(dirs.spec.keep.deltas.as_secs());
-    let problems = survey.listings.iter().filter_map(|listing| {
+    let problems = measured.listings.iter().filter_map(|listing| {
         let last = trimmed.get(listing.store.dir()).filter(|it| it.at_s > oldest)?;
         let is_back = listing.inventory.deltas.iter().any(|(id, _)| id.contains(last.epoch, last.revision));
         let text = format!(
@@ -100,7 +133,7 @@ fn trimmed(dirs: &BackupDirs, survey: &Survey) -> Vec<Problem> {
             listing.store.dir().display(),
             humantime::format_rfc3339_seconds(last.taken())
         );
-        let missing = shown_bytes(survey.budget.for_refill() - survey.free);
+        let missing = shown_bytes(measured.budget.for_refill() - measured.free);
         let remedy = format!("Free at least {missing}, or lower `keep-deltas`. `etcd-manager backup usage` shows which prefix is written most");
         (!is_back).then(|| Problem::of_own_host(ProblemCode::DeltasTrimmed, text).advising(remedy))
     });

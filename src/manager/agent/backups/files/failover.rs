@@ -3,10 +3,13 @@
 //! Followers poll the hosts' upload reports. They need no agreement, because a stand-in never
 //! prunes: two uploaders at once only store some revisions twice.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use spec::StoreUrl;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::{oneshot, watch},
+    time::sleep,
+};
 
 use crate::{
     backups::upload_reports::{is_uploading, needs_stand_in, uploads_of},
@@ -18,8 +21,30 @@ use crate::{
 const POLL_IDLE: Duration = Duration::from_secs(10);
 const POLL_FAILING: Duration = Duration::from_secs(4);
 
-/// Keeps `duty` set to whether this follower should upload. Never returns.
-pub(super) async fn monitor(cluster: &AgentContext, url: &StoreUrl, duty: watch::Sender<bool>) {
+/// For each object store, whether this follower should upload, and the task that finds out.
+#[derive(Debug, Default)]
+pub(super) struct StandIns(BTreeMap<StoreUrl, (watch::Receiver<bool>, oneshot::Receiver<()>)>);
+
+impl StandIns {
+    pub(super) fn follow(&mut self, cluster: &Arc<AgentContext>, urls: &[StoreUrl]) {
+        let urls = if cluster.leader_term().is_some() { &[] } else { urls };
+        self.0.retain(|url, _| urls.contains(url));
+        for url in urls {
+            self.0.entry(url.clone()).or_insert_with(|| {
+                let (cluster, url, (sender, duty)) =
+                    (cluster.clone(), url.clone(), watch::channel(false));
+                (duty, host::spawn_owned(async move { monitor(&cluster, &url, sender).await }))
+            });
+        }
+    }
+
+    pub(super) fn is_needed(&self, url: &StoreUrl) -> bool {
+        self.0.get(url).is_some_and(|(duty, _)| *duty.borrow())
+    }
+}
+
+/// Never returns.
+async fn monitor(cluster: &AgentContext, url: &StoreUrl, duty: watch::Sender<bool>) {
     let (url, mut failed_polls) = (url.to_string(), 0);
     loop {
         sleep(if failed_polls == 0 { POLL_IDLE } else { POLL_FAILING }).await;
