@@ -41,18 +41,12 @@ pub(crate) enum Transient {
     /// A call to another host's agent failed.
     #[error("{0}")]
     Peer(String),
-    #[error("the address of host {0} is not known")]
-    UnknownAddress(String),
-    #[error("host {0} did not start sending the backup in time")]
-    PeerTimeout(String),
     #[error("{} did not respond within {limit:?}", path.display())]
     PathTimeout { path: PathBuf, limit: Duration },
     #[error("the backup did not finish within {0:?}")]
     BackupTimeout(Duration),
     #[error("the upload of the last backup did not finish within {0:?}")]
     UploadTimeout(Duration),
-    #[error("the upload timed out: a backup directory or the object store is not responding")]
-    UploadHangs,
     #[error("backup {id} is stored locally, but not yet uploaded to {}", stores.join("; "))]
     NotUploaded { id: BackupId, stores: Vec<String> },
     #[error("backup {id} is verified, but the result could not be recorded: {}", ErrorChain(cause))]
@@ -76,8 +70,6 @@ pub(crate) enum Refusal {
     NoCluster,
     #[error("{AWAITS_RESTORE}")]
     AwaitsRestore,
-    #[error("this agent is not in a control group")]
-    NoGroup,
     /// This host's agent.toml does not allow a path.
     #[error("{0}")]
     NotAllowed(String),
@@ -125,12 +117,6 @@ pub(crate) enum Failure {
     /// The backup exists, but some directories lack it or it is not in the control log.
     #[error("{0}")]
     Incomplete(String),
-    #[error("cannot copy backup {id} to {}", directories.join("; "))]
-    NotCopied { id: BackupId, directories: Vec<String> },
-    #[error("cannot parse the manifest: {0}")]
-    InvalidManifest(serde_json::Error),
-    #[error("host {host} sent a different backup ({id})")]
-    WrongBackup { host: String, id: BackupId },
     #[error(
         "backup {id} is intact on this host, but another copy is damaged: {}. The agents replace that copy. To check it, run `etcd-manager backup verify --id {id}` again",
         damage.join("; ")

@@ -50,7 +50,7 @@ impl Findings {
             (Effect::Emptied, _) => self.emptied += 1,
             // The next regular comparison of the members may be hours away.
             (Effect::Disagreement, _) => {
-                cluster.comparison.is_requested.store(true, Ordering::Relaxed)
+                cluster.comparison.is_requested.store(true, Ordering::Relaxed);
             }
             _ => {}
         }
