@@ -17,5 +17,6 @@ pub(super) mod restore;
 mod tests;
 mod trials;
 mod truth;
+mod uploads;
 mod workstation;
 mod writes;

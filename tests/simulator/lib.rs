@@ -50,6 +50,7 @@ struct Report {
     trace: Vec<String>,
     /// The notable situations that occurred.
     coverage: BTreeSet<&'static str>,
+    tally: storage::excuses::Tally,
 }
 
 fn run(seed: u64) -> Report {
@@ -101,6 +102,7 @@ fn run_script(seed: u64, withheld: Withheld, script: Script) -> Report {
         violation: violation.map(|text| format!("{text}\n{}", circumstances(&world))),
         trace: std::mem::take(&mut world.trace),
         coverage: std::mem::take(&mut world.coverage),
+        tally: std::mem::take(&mut world.tally),
     };
     drop(world);
     drop((agents, spawner.take_all()));

@@ -33,9 +33,12 @@ pub(super) struct SimulatedClock {
     pub(super) ahead_s: Arc<AtomicI64>,
 }
 
+/// Midnight on Monday, 1 February 2027, when every period of the retention ends.
+pub(super) const NEW_PERIODS_S: u64 = 1_801_440_000;
+
 /// The time on a correct clock.
 pub(super) fn wall_ms(since_start: Duration) -> u64 {
-    1_800_000_000_000 + base::millis(since_start)
+    (NEW_PERIODS_S - 90) * 1000 + base::millis(since_start)
 }
 
 impl Clock for SimulatedClock {

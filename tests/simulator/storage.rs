@@ -3,8 +3,10 @@
 
 pub(super) mod bucket;
 pub(super) mod disks;
+pub(super) mod excuses;
 pub(super) mod keys;
 pub(super) mod objects;
+pub(super) mod oracle;
 pub(super) mod referee;
 pub(super) mod settings;
 
@@ -18,16 +20,14 @@ use base::Epoch;
 use disk::{Disk as _, sim::SimDisk};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use tokio::{
-    sync::watch,
-    time::{Duration, Instant},
-};
+use tokio::sync::watch;
 
 use self::{
     bucket::SimBucket,
     disks::Disks,
     keys::KeySpace,
     objects::Memory,
+    oracle::{Decoded, Oracle},
     referee::Referee,
     settings::{KEY_FILE, Settings},
 };
@@ -45,6 +45,9 @@ pub(super) struct Storage {
     pub(super) keyring: Keyring,
     pub(super) referee: Arc<Referee>,
     pub(super) promises: Promises,
+    pub(super) oracle: Oracle,
+    /// The readable files of each location when it last had power.
+    pub(super) surveyed: Vec<Vec<Arc<Decoded>>>,
     /// The content of each recovery's image, by the epoch that it starts.
     pub(super) images: BTreeMap<Epoch, KeySpace>,
     /// Signals a write to etcd.
@@ -56,8 +59,8 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn new(rng: &mut StdRng, nodes: &[Node]) -> Self {
-        let settings = Settings::choose(rng);
+    pub(super) fn new(seed: u64, rng: &mut StdRng, nodes: &[Node]) -> Self {
+        let settings = Settings::choose(seed, rng);
         Self::with(settings, backup::generate_key().0, Arc::default(), nodes)
     }
 
@@ -67,7 +70,7 @@ impl Storage {
 
     fn with(settings: Settings, key: String, bucket: Arc<Memory>, nodes: &[Node]) -> Self {
         let (referee, workstation) =
-            (Arc::new(Referee::new(settings, bucket)), Arc::<SimDisk>::default());
+            (Arc::new(Referee::new(settings, nodes.len(), bucket)), Arc::<SimDisk>::default());
         workstation.create_dir_all(&std::env::temp_dir()).unwrap();
         for disk in nodes.iter().map(|it| &it.system_disk).chain([&workstation]) {
             disk.create_dir_all("/simulated".as_ref()).unwrap();
@@ -87,6 +90,8 @@ impl Storage {
             keyring: keyring.unwrap_or_default(),
             referee,
             promises: Promises::default(),
+            oracle: Oracle::default(),
+            surveyed: vec![Vec::new(); nodes.len() + usize::from(settings.has_bucket())],
             images: BTreeMap::new(),
             written: watch::Sender::new(()),
             is_quiet: false,
@@ -107,10 +112,10 @@ pub(super) struct Promises {
     pub(super) reported: Vec<Revisions>,
     /// The states whose last copy a fault has destroyed.
     pub(super) excused: Vec<Revisions>,
-    /// Until then, the agents may not know of some damage.
-    pub(super) unaware_until: Option<Instant>,
-    /// The revisions of all backups that have been listed.
-    pub(super) backups: Vec<Revisions>,
+    /// Since when the bucket has had a wrong write without a warning.
+    pub(super) contradicted_ms: Option<u64>,
+    /// The epoch and revision of each backup that has been listed.
+    pub(super) backups: BTreeSet<(u64, i64)>,
     /// The verified backups that have been compared with the model.
     pub(super) compared: BTreeSet<(BackupId, String)>,
     /// The revisions at which a test member has read the keys.
@@ -119,8 +124,4 @@ pub(super) struct Promises {
     pub(super) fails_tests: bool,
     /// The epoch that the last restore has opened.
     pub(super) restored: Option<Epoch>,
-    /// The sum of all jumps of a clock.
-    pub(super) skew: Duration,
-    /// Later states may have been recorded from a corrupt member.
-    pub(super) corrupt_since: Option<(u64, i64)>,
 }

@@ -11,8 +11,12 @@ use super::{
     preparation::{Fault, Moment},
     removal::UNRECORDED,
     run, run_script, run_without,
+    storage::excuses::Tally,
     world::BUILT_LATE,
 };
+
+/// The largest share of assertions that faults may excuse.
+const EXCUSED_PERCENT_MAX: f64 = 5.0;
 
 /// A failure shows this many lines of its history.
 const HISTORY_LINES: usize = 30;
@@ -40,54 +44,98 @@ pub(super) fn variable(name: &str) -> Option<u64> {
     Some(std::env::var_os(name)?.to_str()?.parse().expect("a number"))
 }
 
-/// Returns the number of schedules that reached each situation.
-pub(super) fn check(run: fn(u64) -> Report, seeds: Range<u64>) -> BTreeMap<&'static str, u32> {
-    let (mut coverage, mut failures) = (BTreeMap::new(), Vec::new());
+/// The sum of several runs.
+#[derive(Default)]
+struct Results {
+    /// The number of runs that reached each situation.
+    coverage: BTreeMap<&'static str, u32>,
+    tally: Tally,
+    failures: Vec<String>,
+    seeds: Vec<u64>,
+}
+
+impl Results {
+    fn add(&mut self, seed: u64, report: Report) {
+        self.seeds.push(seed);
+        if let Some(text) = report.violation {
+            let last = &report.trace[report.trace.len().saturating_sub(HISTORY_LINES)..];
+            let last = last.join("\n");
+            self.failures.push(format!("SIM_SEED={seed}: {text}\nthe last events:\n{last}"));
+        }
+        for (kind, (due, excused)) in report.tally {
+            let sum = self.tally.entry(kind).or_default();
+            *sum = (sum.0 + due, sum.1 + excused);
+        }
+        for situation in report.coverage {
+            *self.coverage.entry(situation).or_default() += 1;
+        }
+    }
+
+    fn finish(self) {
+        let Self { coverage, tally, failures, seeds } = self;
+        println!("{} seeds: {coverage:#?}", seeds.len());
+        let (due, excused) = tally.values().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        let percent = 100.0 * f64::from(excused) / f64::from(due.max(1));
+        if due > 0 {
+            println!("{excused} of {due} assertions were excused ({percent:.1}%): {tally:?}");
+        }
+        assert!(
+            failures.is_empty(),
+            "to replay a seed, see docs/internals/testing.md:\n{}",
+            failures.join("\n")
+        );
+        // One fault can dominate a few runs.
+        assert!(
+            seeds.len() < 5 || percent <= EXCUSED_PERCENT_MAX,
+            "faults have excused {percent:.1}% of the assertions"
+        );
+    }
+}
+
+/// Prints the history if there is only one seed.
+pub(super) fn check(run: fn(u64) -> Report, seeds: Range<u64>) {
+    let mut results = Results::default();
     for seed in seeds.clone() {
         let report = run(seed);
         if seeds.end - seeds.start == 1 {
             println!("{}", report.trace.join("\n"));
         }
-        if let Some(text) = report.violation {
-            let last = &report.trace[report.trace.len().saturating_sub(HISTORY_LINES)..];
-            failures
-                .push(format!("SIM_SEED={seed}: {text}\nthe last events:\n{}", last.join("\n")));
-        }
-        for situation in report.coverage {
-            *coverage.entry(situation).or_default() += 1;
-        }
+        results.add(seed, report);
     }
-    println!("seeds {seeds:?}: {coverage:#?}");
-    assert!(
-        failures.is_empty(),
-        "to replay a seed, see docs/internals/testing.md:\n{}",
-        failures.join("\n")
-    );
-    coverage
+    results.finish();
 }
 
-/// Runs the seeds, and then further ones until each situation has occurred. `SIM_SEED` replaces them.
-pub(super) fn require(run: fn(u64) -> Report, seeds: Range<u64>, situations: &[&str]) {
+/// Runs `count` of the seeds, and then further ones until each situation has occurred. `SIM_SEED`
+/// replaces them.
+pub(super) fn require(
+    run: fn(u64) -> Report,
+    seeds: impl Iterator<Item = u64>,
+    count: usize,
+    situations: &[&str],
+) {
     if let Some(seed) = variable("SIM_SEED") {
-        check(run, seed..seed + variable("SIM_COUNT").unwrap_or(1));
-        return;
+        return check(run, seed..seed + variable("SIM_COUNT").unwrap_or(1));
     }
-    let mut coverage = check(run, seeds.clone());
+    let mut results = Results::default();
+    let missing = |results: &Results| {
+        Vec::from_iter(situations.iter().filter(|it| !results.coverage.contains_key(**it)))
+    };
     // Any change to the agents changes the runs, so a rare situation may need further seeds.
-    for first in (seeds.end..5 * seeds.end).step_by(5) {
-        if situations.iter().all(|it| coverage.contains_key(it)) {
+    for seed in seeds.take(8 * count) {
+        let is_decided = missing(&results).is_empty() || !results.failures.is_empty();
+        if results.seeds.len() >= count && is_decided {
             break;
         }
-        coverage.extend(check(run, first..first + 5));
+        results.add(seed, run(seed));
     }
-    for situation in situations {
-        assert!(coverage.contains_key(situation), "no schedule reached: {situation}");
-    }
+    let missing = missing(&results);
+    results.finish();
+    assert!(missing.is_empty(), "no schedule reached: {missing:?}");
 }
 
 #[test]
 fn schedules_are_safe_and_converge() {
-    require(run, 0..50, &REQUIRED_COVERAGE);
+    require(run, 0.., 50, &REQUIRED_COVERAGE);
 }
 
 #[test]
@@ -132,7 +180,7 @@ fn a_prepared_restore_is_safe_after_a_fault_in_any_phase_r23() {
 
 #[test]
 fn advice_repairs_a_quorum_that_is_lost_during_a_removal_r19() {
-    require(|seed| run_script(seed, |_| false, Script::Removal), 0..10, &[UNRECORDED]);
+    require(|seed| run_script(seed, |_| false, Script::Removal), 0.., 10, &[UNRECORDED]);
 }
 
 #[test]

@@ -29,7 +29,7 @@ use super::{
     node::{Link, Node},
     ports::{Connection, Port},
     replica::Replica,
-    storage::Storage,
+    storage::{Storage, excuses::Tally, settings::Family},
 };
 
 pub(super) const TICK: Duration = Duration::from_millis(200);
@@ -75,6 +75,7 @@ pub(super) struct World {
     pub(super) advice: Vec<String>,
     pub(super) last_status: Option<StatusReport>,
     pub(super) coverage: BTreeSet<&'static str>,
+    pub(super) tally: Tally,
 }
 
 impl std::fmt::Debug for World {
@@ -96,7 +97,11 @@ pub(super) async fn delay(world: &SharedWorld, range_ms: Range<u64>) {
 impl World {
     pub(super) fn new(seed: u64, spawner: Spawner, has_backups: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (other_count, rarity) = if has_backups { (1, 3) } else { (5, 6) };
+        let (other_count, rarity) = match Family::of(seed) {
+            _ if !has_backups => (5, 6),
+            Family::Hosts => (3, 1),
+            Family::SmallDisks | Family::Mixed => (1, 2),
+        };
         let count = if rng.random_ratio(1, rarity) { other_count } else { 3 };
         let mut nodes: Vec<Node> = (1..=count)
             .map(|n| Node {
@@ -113,7 +118,7 @@ impl World {
         }
         Self {
             is_automatic: rng.random_ratio(3, 4),
-            storage: has_backups.then(|| Storage::new(&mut rng, &nodes)),
+            storage: has_backups.then(|| Storage::new(seed, &mut rng, &nodes)),
             connections: Vec::new(),
             rng,
             spawner,
@@ -129,6 +134,7 @@ impl World {
             advice: Vec::new(),
             last_status: None,
             coverage: BTreeSet::new(),
+            tally: Tally::new(),
         }
     }
 
@@ -202,7 +208,6 @@ impl World {
         if let Some(agent) = self.agents.remove(&index) {
             agent.crashed.cancel();
         }
-        self.storage.iter().for_each(|it| it.referee.excuse_event(index));
     }
 
     /// Advances everything that is faked. Called every [`TICK`], and after each change.

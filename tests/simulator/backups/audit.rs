@@ -1,26 +1,24 @@
 //! Compares what `status` reports as protected with what the files restore (invariants 1, 2 and 4).
 
 use agent::StatusReport;
-use backup::{BackupId, Catalog, Deletion, FileId, Reason, Revisions, Route, StillNeeded};
+use backup::{BackupId, Catalog, Deletion, FileId, Reason, Revisions, StillNeeded};
 use base::Epoch;
 use host::problem::ProblemCode;
 use rand::RngExt as _;
-use tokio::{
-    sync::oneshot,
-    time::{Duration, Instant},
-};
+use tokio::{sync::oneshot, time::Duration};
 
-use super::truth::restored;
+use super::{
+    truth::{Survey, restored},
+    uploads,
+};
 use crate::{
-    process::wall_ms,
-    storage::Promises,
+    storage::excuses::{Cause, Damage, NOTICED_MS, overlap},
     world::{SharedWorld, World, delay},
 };
 
-/// The time within which the agents notice a missing file, also in the bucket.
-pub(super) const NOTICED: Duration = Duration::from_secs(150);
+pub(super) const NOTICED: Duration = Duration::from_millis(NOTICED_MS);
 /// File names have whole seconds, and a backup is named after the start of its transfer.
-const TOLERANCE: Duration = Duration::from_secs(3);
+const TOLERANCE_MS: u64 = 3000;
 
 /// The part of the error for a refused deletion that follows the file's name.
 fn last_guard() -> String {
@@ -33,18 +31,24 @@ fn last_guard() -> String {
 impl World {
     /// Damages files. Only a read of all its content reveals damage that `is_hidden`.
     pub(super) fn harm(&mut self, is_hidden: bool, harm: impl FnOnce(&mut Self)) {
-        let before = self.truly_restorable();
+        let (files, before) = (self.survey(), self.truly_restorable());
         harm(self);
+        let cause = if is_hidden { Cause::Hidden } else { Cause::Visible };
+        let until_ms = self.now_ms() + NOTICED_MS;
+        for (location, (before, after)) in files.iter().zip(self.survey()).enumerate() {
+            for file in before.iter().filter(|file| after.iter().all(|it| it.name != file.name)) {
+                let (name, is_backup, revisions) =
+                    (file.name.clone(), file.is_backup, file.revisions);
+                let damage = Damage { cause, location, name, is_backup, revisions, until_ms };
+                self.excuses().damages.push(damage);
+            }
+        }
         let lost = Revisions::without(&before, &self.truly_restorable());
         if !lost.is_empty() {
             self.coverage.insert("last copy destroyed");
             self.note(format_args!("that was the last copy of {}", backup::some_of(&lost)));
         }
-        let storage = self.storage();
-        storage.referee.note_disturbance();
-        storage.promises.excused.extend(lost);
-        let until = Instant::now() + if is_hidden { 1000 * NOTICED } else { NOTICED };
-        storage.promises.unaware_until = storage.promises.unaware_until.max(Some(until));
+        self.storage().promises.excused.extend(lost);
     }
 }
 
@@ -59,7 +63,7 @@ pub(super) async fn run(world: SharedWorld) {
 /// Asks a random agent for its status, and checks it. Returns `None` if that agent is down.
 pub(super) async fn audit(shared: &SharedWorld) -> Option<StatusReport> {
     let (sender, report) = oneshot::channel();
-    let started = Instant::now();
+    let asked_ms = shared.lock().now_ms();
     {
         let world = &mut *shared.lock();
         let agent = world.agents.get(&world.rng.random_range(0..world.nodes.len()))?;
@@ -71,41 +75,52 @@ pub(super) async fn audit(shared: &SharedWorld) -> Option<StatusReport> {
     let report = report.await.ok()?;
     let world = &mut *shared.lock();
     world.last_status = Some(report.clone());
-    let catalog = world.true_catalog();
-    let may_be_unaware = world.storage().promises.unaware_until > Some(started);
-    if world.storage().referee.is_disturbed() {
-        catalog.check_all();
-    }
-    let restorable = Revisions::restorable(&catalog);
-    let listed = catalog.routes().into_iter().map(|it| FileId::Backup(it.manifest.id));
-    world.storage().promises.backups.extend(listed.map(Revisions::of));
+    let (catalog, survey) = (world.true_catalog(), world.survey());
+    let is_undamaged = world.excuses().damages.is_empty();
+    let [restorable, undamaged] =
+        [u64::MAX, asked_ms].map(|at_ms| world.restorable_at(&survey, 0..=survey.len() - 1, at_ms));
+    let backups = survey.iter().flatten().filter(|it| it.is_backup);
+    world
+        .storage()
+        .promises
+        .backups
+        .extend(backups.map(|it| (it.revisions.epoch, it.revisions.last)));
     if let Some(range) = claim(world, &report) {
-        let unknown =
-            if may_be_unaware { Revisions::without(&[range], &restorable) } else { Vec::new() };
-        let reported = &mut world.storage().promises.reported;
-        reported.extend(Revisions::without(&Revisions::without(&[range], &unknown), reported));
+        let missing = Revisions::without(&[range], &restorable);
         let excused = &world.storage().promises.excused;
-        let destroyed = Revisions::without(&[range], &Revisions::without(&[range], excused));
-        let destroyed = Revisions::without(&destroyed, &restorable);
+        let destroyed = Revisions::without(&missing, &Revisions::without(&missing, excused));
         assert!(
-            may_be_unaware || destroyed.is_empty(),
+            world.holds(
+                "reported range",
+                destroyed.is_empty(),
+                Revisions::without(&destroyed, &undamaged).is_empty()
+            ),
             "invariant 6: {destroyed:?} is lost, but still reported"
         );
+        // The agents cannot keep a promise that unnoticed damage has made false from the start.
+        let unknown = Revisions::without(&missing, &Revisions::without(&missing, &undamaged));
+        let reported = &mut world.storage().promises.reported;
+        reported.extend(Revisions::without(&Revisions::without(&[range], &unknown), reported));
         check_contents(world, &catalog, range);
     }
-    check_promises(world, &restorable);
-    check_verified(world, &catalog);
-    let has_loss = report.problems().iter().any(|it| it.code == ProblemCode::HistoryLost);
+    check_promises(world, &restorable, &undamaged);
+    check_verified(world, &catalog, &survey);
+    uploads::check(world, &report, &survey, asked_ms);
+    uploads::check_agreement(world, &report, &survey);
+    let problems = report.problems();
+    let has_loss = problems.iter().any(|it| it.code == ProblemCode::HistoryLost);
     world.coverage.extend(has_loss.then_some("loss reported"));
-    let is_refused = report.problems().iter().any(|it| it.text.contains(&last_guard()));
+    let guard = last_guard();
+    let is_refused = problems.iter().any(|it| it.text.contains(&guard));
+    let has_damage = world.excuses().active().next().is_some();
     assert!(
-        !is_refused || world.storage().referee.is_disturbed(),
+        world.holds("last guard", !is_refused, has_damage),
         "invariant 3: only the last guard has kept a file"
     );
     // A backup with a time in the past makes the retention prune early, which may be reported.
-    let has_skew = !world.storage().promises.skew.is_zero();
+    let has_jumped = !world.excuses().jumps.is_empty();
     assert!(
-        !has_loss || has_skew || world.storage().referee.is_disturbed(),
+        world.holds("reported loss", !has_loss || !is_undamaged, has_jumped),
         "a loss is reported although no file was harmed"
     );
     Some(report)
@@ -119,12 +134,11 @@ fn claim(world: &mut World, report: &StatusReport) -> Option<Revisions> {
         Revisions { epoch: found.epoch, first: found.first_revision, last: found.last_revision };
     world.note(format_args!("the status of {} reports {range}", report.agent.host));
     let keys = &world.generations[&Epoch::new(range.epoch)].keys;
-    let next = keys.written.get(&(range.last + 1)).map(|at| wall_ms(*at - world.started));
-    if let Some((next_ms, recorded_ms)) = next.zip(backup.recorded_ms)
-        && world.storage().promises.skew.is_zero()
-    {
+    let next = keys.written.get(&(range.last + 1)).map(|at| world.wall_ms(*at));
+    if let Some((next_ms, recorded_ms)) = next.zip(backup.recorded_ms) {
+        let slack_ms = world.excuses().overstatement_ms(recorded_ms, true);
         assert!(
-            next_ms >= recorded_ms,
+            world.holds("recorded time", next_ms >= recorded_ms, next_ms + slack_ms >= recorded_ms),
             "invariant 1: revision {} precedes the reported time, but is not restorable",
             range.last + 1
         );
@@ -135,13 +149,23 @@ fn claim(world: &mut World, report: &StatusReport) -> Option<Revisions> {
 /// Restores the last reported state and a random one.
 fn check_contents(world: &mut World, catalog: &Catalog, range: Revisions) {
     for revision in [range.last, world.rng.random_range(range.first..=range.last)] {
-        let Some(route) = catalog.route_to(range.epoch, revision) else { continue };
-        if world.may_be_corrupt(route.state) {
-            continue;
-        }
-        let found = restored(catalog, &route).map_err(|it| it.to_string());
+        let attempt = || {
+            let route = catalog.route_to(range.epoch, revision)?;
+            Some((restored(catalog, &route).map_err(|it| it.to_string()), route))
+        };
+        // A check of all files is slow, and only damage needs it.
+        let result = attempt().filter(|it| it.0.is_ok()).or_else(|| {
+            catalog.check_all();
+            attempt()
+        });
+        let Some((found, route)) = result else { continue };
         let fault = found.map_or_else(Some, |it| world.difference(range.epoch, revision, &it));
-        assert!(fault.is_none(), "invariant 1: {} does not restore: {fault:?}", route.state);
+        let is_excused = fault.is_some() && world.may_be_corrupt(route.state);
+        assert!(
+            world.holds("restored keys", fault.is_none(), is_excused),
+            "invariant 1: {} does not restore: {fault:?}",
+            route.state
+        );
         world.coverage.insert(if revision > route.manifest.id.revision {
             "state restored from deltas"
         } else {
@@ -150,50 +174,47 @@ fn check_contents(world: &mut World, catalog: &Catalog, range: Revisions) {
     }
 }
 
-impl World {
-    pub(crate) fn may_be_corrupt(&mut self, state: BackupId) -> bool {
-        self.storage()
-            .promises
-            .corrupt_since
-            .is_some_and(|(epoch, revision)| state.epoch == epoch && state.revision >= revision)
-    }
-}
-
 /// A reported state stays restorable for `keep-deltas`, and the latest one until a later one replaces it.
-fn check_promises(world: &mut World, restorable: &[Revisions]) {
-    let storage = world.storage.as_ref().unwrap();
-    let Promises { reported, excused, skew, corrupt_since, backups, .. } = &storage.promises;
-    let lost = Revisions::without(&Revisions::without(reported, excused), restorable);
-    let latest = restorable.iter().map(|it| (it.epoch, it.last)).max();
-    let kept = storage.settings.keep_deltas.saturating_sub(*skew + TOLERANCE);
-    let may_trim = storage.settings.has_small_disks && !storage.settings.has_bucket();
-    for range in lost.iter().filter(|it| {
-        corrupt_since.is_none_or(|(epoch, since)| it.epoch != epoch || it.last < since)
-    }) {
-        let age = world.generations[&Epoch::new(range.epoch)]
-            .keys
-            .written
-            .get(&range.last)
-            .map(Instant::elapsed);
+fn check_promises(world: &mut World, restorable: &[Revisions], undamaged: &[Revisions]) {
+    let promises = &world.storage().promises;
+    let lost =
+        Revisions::without(&Revisions::without(&promises.reported, &promises.excused), restorable);
+    let latest = restorable.iter().chain(&promises.excused).map(|it| (it.epoch, it.last)).max();
+    let kept_ms = base::millis(world.storage().settings.keep_deltas) - TOLERANCE_MS;
+    world.holds("reported states", true, false);
+    for range in &lost {
+        let written = world.generations[&Epoch::new(range.epoch)].keys.written.get(&range.last);
+        let written_ms = written.map_or(0, |it| world.wall_ms(*it));
+        let (age_ms, excuses) = (world.now_ms() - written_ms, world.excuses());
+        // The retention reads no deltas, so it prunes a backup that they seem to replace.
+        let way = Revisions { first: 0, ..*range };
+        let is_damaged = Revisions::without(&[*range], undamaged).is_empty()
+            || excuses.may_be_corrupt(*range)
+            || excuses.active().any(|it| it.cause == Cause::Hidden && overlap(it.revisions, way));
+        let is_released = Revisions::without(&[*range], &excuses.released).is_empty();
+        let has_expired_early = age_ms + excuses.early_expiry_ms(written_ms) >= kept_ms;
+        drop(excuses);
         assert!(
-            latest > Some((range.epoch, range.last)) || !excused.is_empty(),
+            world.holds("reported states", latest > Some((range.epoch, range.last)), is_damaged),
             "invariant 1: {range} was reported, and nothing later is restorable"
         );
         // `keep-deltas` does not cover a backup that has no deltas.
-        let is_backup = backups.contains(range);
-        // The retention reads no deltas, so it prunes a backup that they seem to replace.
-        let follows_hidden_gap = storage.promises.unaware_until > Some(Instant::now() + NOTICED)
-            && excused.iter().any(|it| it.epoch == range.epoch && it.last < range.first);
+        let is_backup = range.first == range.last
+            && world.storage().promises.backups.contains(&(range.epoch, range.last));
+        let may_go = age_ms >= kept_ms || is_backup || is_released;
         assert!(
-            may_trim || is_backup || follows_hidden_gap || age.is_none_or(|it| it >= kept),
-            "invariant 4: {range} was reported, and is gone after {age:?}"
+            world.holds("`keep-deltas`", may_go, is_damaged || has_expired_early),
+            "invariant 4: {range} was reported, and is gone after {age_ms} ms"
         );
     }
+    // Each loss is checked once, while its excuse lasts.
+    let reported = &mut world.storage().promises.reported;
+    *reported = Revisions::without(reported, &lost);
     world.coverage.extend((!lost.is_empty()).then_some("reported state expired"));
 }
 
 /// Every verified backup has the keys that the cluster had, whichever member it came from.
-fn check_verified(world: &mut World, catalog: &Catalog) {
+fn check_verified(world: &mut World, catalog: &Catalog, survey: &Survey) {
     for route in catalog.routes().into_iter().filter(|it| it.is_verified) {
         let id = route.manifest.id;
         if world.storage().promises.compared.insert((id, route.manifest.snapshot.sha256.clone())) {
@@ -204,10 +225,13 @@ fn check_verified(world: &mut World, catalog: &Catalog) {
                 is_confirmed && is_tested,
                 "invariant 2: backup {id} is verified, but confirmed: {is_confirmed}, tested: {is_tested}"
             );
-            let found =
-                restored(catalog, &Route { state: id, ..route }).map_err(|it| it.to_string());
-            let fault = found.map_or_else(Some, |it| world.difference(id.epoch, id.revision, &it));
-            assert!(fault.is_none(), "invariant 2: backup {id} is verified, but {fault:?}");
+            let name = route.manifest.file_name();
+            let mut copies = survey.iter().flatten().filter(|it| it.name == name);
+            let is_wrong = copies.next().is_some_and(|it| !it.wrong.is_empty());
+            assert!(
+                !is_wrong,
+                "invariant 2: backup {id} is verified, but differs from the cluster"
+            );
         }
     }
 }

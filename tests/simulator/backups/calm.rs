@@ -1,13 +1,16 @@
 //! Ends all faults, and requires a new verified backup in every destination (invariant 8).
 
-use std::iter::repeat_n;
+use std::{collections::BTreeMap, iter::repeat_n};
 
 use agent::assembly::BackupWarnings;
 use backup::{BackupId, FileId, Revisions};
 use host::problem::{ProblemCode, Subject};
 use tokio::time::{Duration, Instant, sleep};
 
-use super::{audit::audit, faults};
+use super::{
+    audit::{NOTICED, audit},
+    faults,
+};
 use crate::{heal, operator::Operator, world::World};
 
 /// The longest back-off of a backup task is ten minutes.
@@ -25,6 +28,9 @@ const LASTING: [ProblemCode; 6] = [
 /// Returns false if neither a member's data nor a backup is left, so that the life is over.
 pub(super) async fn run(operator: &mut Operator) -> bool {
     let world = operator.world.clone();
+    world.lock().excuses().faults_until_ms = 0;
+    world.lock().storage().disks.iter().for_each(|it| it.repair());
+    world.lock().survey();
     for (fault, index) in faults::TEMPORARY
         .into_iter()
         .flat_map(|it| (0..operator.size).map(move |index| (it, index)))
@@ -42,6 +48,7 @@ pub(super) async fn run(operator: &mut Operator) -> bool {
     }
     Box::pin(heal::run(operator)).await;
     let (started, earlier) = (Instant::now(), verified(&world.lock()));
+    let mut first_owed = BTreeMap::new();
     loop {
         sleep(Duration::from_secs(10)).await;
         let now = verified(&world.lock());
@@ -52,7 +59,7 @@ pub(super) async fn run(operator: &mut Operator) -> bool {
             problems = audit(&world).await.expect("all agents run").problems();
             problems.retain(|it| !LASTING.contains(&it.code));
             // Deltas are no copies if the bucket has other writes for their revisions.
-            let may_differ = world.lock().storage().promises.corrupt_since.is_some();
+            let may_differ = world.lock().has_wrong_writes();
             if may_differ || has_unsent_deltas(&mut world.lock()) {
                 problems.retain(|it| it.code != ProblemCode::BackupSpaceLow);
             }
@@ -60,13 +67,16 @@ pub(super) async fn run(operator: &mut Operator) -> bool {
                 let at = problems.iter().position(|it| it.code == code && it.subject == host);
                 at.map(|at| problems.remove(at));
             }
-            if problems.is_empty() && !world.lock().storage().referee.owes_event() {
-                return true;
-            }
+        }
+        let owed = world.lock().storage().referee.owed_event();
+        if lacking.is_none() && problems.is_empty() {
+            let Some(owed) = owed else { return true };
+            let first = *first_owed.entry(owed.clone()).or_insert_with(Instant::now);
+            assert!(first.elapsed() < NOTICED, "invariant 4: {owed}, and no event names it");
         }
         assert!(
             started.elapsed() < CALM_MAX,
-            "invariants 4 and 8: location {lacking:?} lacks a new verified backup or its kit, a deletion lacks its event, or problems remain: {problems:?}"
+            "invariants 4 and 8: location {lacking:?} lacks a new verified backup or its kit, or problems remain: {problems:?}"
         );
     }
 }
@@ -99,7 +109,7 @@ fn lacks_kit(world: &mut World) -> Option<usize> {
 /// One entry for each warning that a host may keep. A closed gap is reported for a while. Only an
 /// operator removes a corrupt member's deltas from the bucket, or those of a compacted write.
 fn excused_warnings(world: &mut World) -> Vec<(ProblemCode, Subject)> {
-    let may_conflict = world.storage().promises.corrupt_since.is_some();
+    let may_conflict = world.has_wrong_writes();
     let hosts = world.agents.iter().flat_map(|(index, agent)| {
         // A refill cannot choose between the versions either.
         let BackupWarnings { has_closed_gap, has_conflict, failed_refills } =
@@ -116,8 +126,9 @@ fn excused_warnings(world: &mut World) -> Vec<(ProblemCode, Subject)> {
 
 /// The latest verified backup in each location.
 pub(super) fn verified(world: &World) -> Vec<Option<BackupId>> {
+    let verifies = world.storage.as_ref().unwrap().settings.verifies;
     let latest = |store: backup::Store| {
-        store.list().ok()?.into_iter().find(|it| it.verified.is_some() && it.whole().is_some())
+        store.list().ok()?.into_iter().find(|it| it.is_trusted(verifies) && it.whole().is_some())
     };
     world.locations().into_iter().map(|store| Some(latest(store)?.id)).collect()
 }

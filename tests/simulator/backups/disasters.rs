@@ -48,7 +48,16 @@ pub(super) async fn rebuild(operator: &Operator) {
         let Some(bucket) = world.locations().pop().filter(|it| !it.is_local()) else { return };
         let catalog = Catalog::new(vec![ListedLocation::list(bucket).unwrap()]);
         catalog.check_all();
-        let Some(latest) = catalog.ranges().pop().map(|it| it.last) else { return };
+        let (offered, real) =
+            (catalog.ranges().pop().map(|it| it.last), world.restorable_from_bucket());
+        let is_offered =
+            offered.map(|it| (it.epoch, it.revision)) >= real.last().map(|it| (it.epoch, it.last));
+        let is_excused = world.has_wrong_writes();
+        assert!(
+            world.holds("offered state", is_offered, is_excused),
+            "invariant 12: the bucket restores {real:?}, but offers {offered:?}"
+        );
+        let Some(latest) = offered else { return };
         world.note("all hosts are lost");
         (0..world.nodes.len()).for_each(|it| world.power_off(it));
         let reaches =
@@ -93,7 +102,7 @@ pub(super) async fn rebuild(operator: &Operator) {
     let image = world.storage().images.values().next_back().unwrap();
     let difference = lost[&base::Epoch::new(latest.epoch)].keys.difference(latest.revision, image);
     assert!(
-        difference.is_none() || may_be_corrupt,
+        world.holds("restored keys", difference.is_none(), may_be_corrupt),
         "invariant 5: the rebuilt {latest} is wrong: {difference:?}"
     );
     world.coverage.insert("rebuild from the bucket");

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use backup::Inventory;
+use backup::{Inventory, Revisions};
 use base::limits::DISK_RESERVE;
 use disk::{Disk as _, Open, sim::Fault as DiskFault};
 use rand::{RngExt as _, seq::IndexedRandom as _};
@@ -11,7 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     process::bring_up,
-    storage::settings::OffHost,
+    schedule,
+    storage::{
+        disks::Interruption,
+        excuses::{Cause, Damage, Jump, NOTICED_MS},
+        settings::OffHost,
+    },
     world::{SharedWorld, World},
 };
 
@@ -28,9 +33,13 @@ pub(super) enum Fault {
     BucketErrors,
     StaleListing,
     ClockJump,
+    /// The clock is two hours ahead for a few seconds, and then the bucket fails.
+    JumpAndOutage,
     /// Test members start, but their keys cannot be read.
     FailingTests,
     CorruptMember,
+    /// A member is corrupt for a few seconds, and then loses its data.
+    BriefCorruption,
     Harm(Harm),
 }
 
@@ -46,7 +55,13 @@ pub(super) enum Harm {
 
 pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
     let world = &mut *shared.lock();
-    let duration = world.duration(2000..90_000);
+    let is_brief = matches!(fault, Fault::JumpAndOutage | Fault::BriefCorruption);
+    let duration = world.duration(if is_brief { 5000..12_000 } else { 2000..90_000 });
+    let until_ms = world.now_ms() + base::millis(duration);
+    if !matches!(fault, Fault::Harm(_) | Fault::CorruptMember) {
+        let faults_until_ms = &mut world.excuses().faults_until_ms;
+        *faults_until_ms = until_ms.max(*faults_until_ms);
+    }
     world.note(format_args!("fault {fault:?} on host {} for {duration:?}", index + 1));
     let (disks, bucket) =
         (world.storage().disks[index].clone(), world.storage().bucket_faults.clone());
@@ -67,11 +82,11 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
         }
         Fault::ClockJump => {
             let jump_s: i64 = *[-7200, -90, -10, 10, 90, 7200].choose(&mut world.rng).unwrap();
-            world.nodes[index].clock_ahead_s.store(jump_s, Ordering::Relaxed);
-            world.storage().promises.skew += Duration::from_secs(jump_s.unsigned_abs());
+            jump(world, index, jump_s, until_ms);
         }
+        Fault::JumpAndOutage => jump(world, index, 7200, until_ms),
         Fault::FailingTests => world.storage().promises.fails_tests = true,
-        Fault::CorruptMember => corrupt(world, index),
+        Fault::CorruptMember | Fault::BriefCorruption => corrupt(world, index),
         Fault::Harm(harm) => damage(world, harm),
     }
     let shared = shared.clone();
@@ -79,6 +94,33 @@ pub(super) fn inject(shared: &SharedWorld, fault: Fault, index: usize) {
         sleep(duration).await;
         end(&shared, fault, index);
     });
+}
+
+fn jump(world: &World, index: usize, ahead_s: i64, until_ms: u64) {
+    world.nodes[index].clock_ahead_s.store(ahead_s, Ordering::Relaxed);
+    world.excuses().jumps.push(Jump {
+        ahead_ms: ahead_s * 1000,
+        from_ms: world.now_ms(),
+        until_ms,
+    });
+}
+
+/// Interrupts the next deletion for space on each host, and restarts a host that loses power in it.
+pub(super) async fn interrupt_deletions(shared: SharedWorld) {
+    let disks = shared.lock().storage().disks.clone();
+    let is_cut = shared.lock().rng.random_ratio(1, 3);
+    // One host at most loses power, so that the others keep their quorum.
+    for (index, disk) in disks.iter().enumerate() {
+        let kind = if is_cut && index == 0 { Interruption::PowerCut } else { Interruption::Error };
+        *disk.interruption.lock() = Some(kind);
+    }
+    if is_cut {
+        while disks[0].interruption.lock().is_some() {
+            sleep(Duration::from_secs(5)).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        end(&shared, Fault::PowerCutInWrite, 0);
+    }
 }
 
 pub(super) fn fill_disk(world: &mut World, index: usize) {
@@ -117,7 +159,21 @@ pub(super) fn end(shared: &SharedWorld, fault: Fault, index: usize) {
         Fault::StaleListing => bucket.lock().stale = None,
         Fault::ClockJump => world.nodes[index].clock_ahead_s.store(0, Ordering::Relaxed),
         Fault::FailingTests => world.storage().promises.fails_tests = false,
-        Fault::WriteError | Fault::CorruptMember | Fault::Harm(_) => {}
+        Fault::JumpAndOutage => {
+            world.nodes[index].clock_ahead_s.store(0, Ordering::Relaxed);
+            // The outage is left out if the operator has ended all faults meanwhile.
+            if world.excuses().faults_until_ms > 0 {
+                world.coverage.insert("outage after a clock jump");
+                drop(world);
+                inject(shared, Fault::BucketOutage, index);
+            }
+        }
+        Fault::BriefCorruption if world.nodes[index].disk.is_corrupt() => {
+            world.survey();
+            drop(world);
+            schedule::inject(shared, schedule::Fault::DiskLoss, index);
+        }
+        Fault::WriteError | Fault::CorruptMember | Fault::BriefCorruption | Fault::Harm(_) => {}
     }
 }
 
@@ -130,16 +186,22 @@ impl World {
     }
 }
 
-/// Makes one member of three store wrong values from now on, once in a life.
+/// Makes one member of three store wrong values from now on, unless another one is or was recently.
 fn corrupt(world: &mut World, index: usize) {
     let (epoch, since) = (world.etcd().epoch.get(), world.etcd().keys.revision + 1);
     let Some(data) = world.nodes[index].active_member() else { return };
-    if world.etcd().voters().count() < 3 || world.storage().promises.corrupt_since.is_some() {
+    if world.etcd().voters().count() < 3 || world.has_wrong_writes() {
         return;
     }
     world.nodes[index].disk.corrupt_since = Some((data.member, since));
-    world.storage().promises.corrupt_since = Some((epoch, since));
-    world.storage().referee.note_disturbance();
+    world.excuses().damages.push(Damage {
+        cause: Cause::CorruptMember,
+        location: index,
+        name: String::new(),
+        is_backup: false,
+        revisions: Revisions { epoch, first: since, last: i64::MAX },
+        until_ms: world.now_ms() + NOTICED_MS,
+    });
     world.coverage.insert("corrupt member");
 }
 
@@ -160,7 +222,7 @@ fn damage(world: &mut World, harm: Harm) {
     let Some(name) = names.get(at) else { return };
     let is_hidden = harm == Harm::Rot || !store.is_local() && harm != Harm::Deletion;
     // The agents do not promise to notice hidden damage before they prune, so other copies must exist.
-    if is_hidden && (world.nodes.len() == 1 || world.storage().referee.is_disturbed())
+    if is_hidden && (world.nodes.len() == 1 || !world.excuses().damages.is_empty())
         || !store.is_local() && world.storage().settings.off_host == OffHost::LockedBucket
     {
         return;

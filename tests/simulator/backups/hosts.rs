@@ -1,7 +1,7 @@
 //! The trials that need three hosts: backups without the leader agent or its disk, and a backup across
 //! a restore.
 
-use backup::{Catalog, ListedLocation, Revisions};
+use backup::Revisions;
 use base::Epoch;
 use ops::outcome::OK;
 use tokio::time::{Duration, Instant, sleep};
@@ -12,9 +12,11 @@ use super::{
     commands::{Command, start, stop_schedule},
     faults::{self, Fault},
     restore::{checked, choose},
+    uploads,
     workstation::Options,
 };
 use crate::{
+    heal,
     operator::Operator,
     ports::Port,
     process::bring_up,
@@ -35,8 +37,11 @@ pub(super) async fn lose_leader_agent(operator: &Operator) {
         for command in [Command::Create, Command::Verify] {
             let has_succeeded = start(world, command, index).await.unwrap_or_default();
             // A host may keep a corrupt member's deltas, and then reports that they lead elsewhere.
-            let may_fail = world.lock().storage().promises.corrupt_since.is_some();
-            assert!(has_succeeded || may_fail, "invariant 8: {command:?} fails without a fault");
+            let may_fail = world.lock().has_wrong_writes();
+            assert!(
+                world.lock().holds("command", has_succeeded, may_fail),
+                "invariant 8: {command:?} fails without a fault"
+            );
         }
     }
     world.lock().coverage.insert("backups without the leader agent");
@@ -62,16 +67,51 @@ pub(super) async fn fill_leader_disk(operator: &Operator) {
         let world = &mut *world.lock();
         (world.etcd().epoch.get(), world.etcd().keys.revision + 1)
     };
-    while !bucket_restores(&world.lock(), Revisions { epoch, first, last: first }) {
+    while !bucket_restores(&mut world.lock(), Revisions { epoch, first, last: first }) {
         assert!(Instant::now() < deadline, "invariant 11: the bucket lacks revision {first}");
         sleep(Duration::from_secs(3)).await;
     }
     world.lock().coverage.insert("uploads beside a full disk");
 }
 
-fn bucket_restores(world: &World, revisions: Revisions) -> bool {
-    let bucket = ListedLocation::list(world.locations().pop().expect("there is a bucket")).unwrap();
-    Revisions::without(&[revisions], &Revisions::restorable(&Catalog::new(vec![bucket]))).is_empty()
+fn bucket_restores(world: &mut World, revisions: Revisions) -> bool {
+    Revisions::without(&[revisions], &world.restorable_from_bucket()).is_empty()
+}
+
+/// The uploader's clock is ahead for a moment, and the bucket fails. The audits check the reported
+/// time meanwhile (invariant 12).
+pub(super) async fn jump_before_outage(operator: &Operator) {
+    let Some(leader) = operator.world.lock().log.leader else { return };
+    faults::inject(&operator.world, Fault::JumpAndOutage, leader);
+    sleep(Duration::from_secs(70)).await;
+}
+
+/// The uploader's member is corrupt, and is replaced before a backup compares it with the others.
+/// The bucket must lead to the true state again, although no backup is due (invariant 12).
+pub(super) async fn replace_corrupt_member(operator: &mut Operator) {
+    let world = operator.world.clone();
+    stop_schedule(operator).await;
+    sleep(Duration::from_secs(10)).await;
+    let Some(leader) = world.lock().log.leader else { return };
+    faults::inject(&world, Fault::BriefCorruption, leader);
+    sleep(Duration::from_secs(15)).await;
+    let survey = world.lock().survey();
+    let Some((name, wrong)) = uploads::contradicted(&world.lock(), &survey) else { return };
+    Box::pin(heal::run(operator)).await;
+    let deadline = Instant::now() + NOTICED;
+    while world
+        .lock()
+        .restorable_from_bucket()
+        .iter()
+        .all(|it| (it.epoch, it.last) < (wrong.epoch, wrong.last))
+    {
+        assert!(
+            Instant::now() < deadline,
+            "invariant 12: the bucket's latest state still has the wrong write in {name}"
+        );
+        sleep(Duration::from_secs(5)).await;
+    }
+    world.lock().coverage.insert("corrupt member replaced");
 }
 
 /// Waits until all locations but one host's have the same new verified backup.
@@ -111,6 +151,7 @@ pub(super) async fn back_up_across_restore(operator: &Operator) {
 fn stall(world: &mut World, host: usize) {
     world.note(format_args!("host {} cannot connect to the members", host + 1));
     world.storage().stalled = Some(host);
+    world.nodes[host].last_fault = Some(Instant::now());
     let open = world.connections.iter().filter(|it| it.route.0 == host && it.route.2 == Port::Etcd);
     open.for_each(|it| it.broken.cancel());
 }

@@ -34,7 +34,7 @@ enum Event {
 }
 
 /// The events and their weights.
-const EVENTS: [(Event, u32); 30] = [
+const EVENTS: [(Event, u32); 32] = [
     (Event::Command(Command::Create), 3),
     (Event::Command(Command::Verify), 2),
     (Event::Command(Command::Prune), 2),
@@ -59,6 +59,8 @@ const EVENTS: [(Event, u32); 30] = [
     (Event::Storage(Fault::BucketErrors), 2),
     (Event::Storage(Fault::StaleListing), 2),
     (Event::Storage(Fault::ClockJump), 2),
+    (Event::Storage(Fault::JumpAndOutage), 2),
+    (Event::Storage(Fault::BriefCorruption), 1),
     (Event::Storage(Fault::FailingTests), 2),
     (Event::Storage(Fault::CorruptMember), 1),
     (Event::Storage(Fault::Harm(Harm::Deletion)), 3),
@@ -77,6 +79,9 @@ pub(crate) async fn run(operator: &mut Operator) {
         world.rng.random_range(6..16)
     };
     let mut clients = start_clients(&world);
+    if world.lock().storage().settings.has_small_disks {
+        world.lock().spawner.spawn(&clients, faults::interrupt_deletions(world.clone()));
+    }
     for _ in 0..count {
         delay(&world, 0..30_000).await;
         let (event, index) = {

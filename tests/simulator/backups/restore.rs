@@ -10,7 +10,9 @@ use rand::RngExt as _;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::workstation::{self, COMMAND_MAX, LOST, Options, Printed};
-use crate::{node::Link, operator::Operator, process::bring_up, world::World};
+use crate::{
+    node::Link, operator::Operator, process::bring_up, storage::settings::BUCKET, world::World,
+};
 
 /// The longest time for which one failed host may keep the others stopped.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -21,17 +23,30 @@ fn latest_verified(world: &mut World) -> Option<BackupId> {
     catalog.routes().into_iter().filter(|it| it.is_verified).map(|it| it.state).max()
 }
 
+/// Whether a warning names a location that has a state after this one.
+fn names_holder(world: &mut World, warnings: &str, state: Option<(u64, i64)>) -> bool {
+    let survey = world.survey();
+    let names = world.nodes.iter().map(|it| it.host.as_str()).chain([BUCKET]);
+    names.zip(survey).any(|(name, files)| {
+        (warnings.contains(name) || name != BUCKET && warnings.contains("the other hosts"))
+            && files.iter().any(|it| Some((it.revisions.epoch, it.revisions.last)) > state)
+    })
+}
+
 /// Lists the backups, and chooses a state in the latest range.
 pub(super) async fn choose(operator: &Operator, agent: usize) -> Option<BackupId> {
     let before = latest_verified(&mut operator.world.lock());
-    let (backups, has_warned) =
+    let (backups, warnings) =
         workstation::list(operator, Options { agent, ..Options::default() }).await?;
     let (world, range) = (&mut *operator.world.lock(), backups.catalog.ranges().pop());
     let state = |it: BackupId| (it.epoch, it.revision);
     let is_complete =
         range.map(|it| state(it.last)) >= before.min(latest_verified(world)).map(state);
-    assert!(is_complete || has_warned, "invariant 6: a listing omits {before:?} without a warning");
-    world.coverage.extend(has_warned.then_some("incomplete listing"));
+    assert!(
+        is_complete || names_holder(world, &warnings, range.map(|it| state(it.last))),
+        "invariant 6: a listing omits {before:?}, and no warning names its location: {warnings}"
+    );
+    world.coverage.extend((!warnings.is_empty()).then_some("incomplete listing"));
     let revision = world.rng.random_range(range?.first.revision..=range?.last.revision);
     Some(BackupId { revision, ..range?.first })
 }
@@ -65,21 +80,59 @@ pub(super) async fn checked(
     };
     let source = world.generations.keys().map(|it| it.get()).rfind(is_of).unwrap_or(1);
     let state = state.unwrap_or(BackupId { epoch: source, revision: image.revision, at_s: 0 });
-    if !world.may_be_corrupt(state) {
-        let difference = world.difference(state.epoch, state.revision, &image);
-        assert!(difference.is_none(), "invariant 5: the restored {state} is wrong: {difference:?}");
-    }
-    if let Some(latest) =
+    check_image(world, state, epoch);
+    if let Some(at_ms) = options.at_ms {
+        check_time(world, state, at_ms);
+    } else if let Some(latest) =
         latest.filter(|_| options.revision.is_none() && world.surely_listed().is_some())
     {
         let is_latest = state.revision >= latest.revision;
         assert!(
-            is_latest || printed.has_warned,
-            "invariant 6: a restore omits {latest} without a warning"
+            is_latest
+                || names_holder(world, &printed.warnings, Some((state.epoch, state.revision))),
+            "invariant 6: a restore omits {latest}, and no warning names its location: {printed:?}"
         );
         world.coverage.insert("latest state restored");
     }
     printed
+}
+
+/// The restore that has opened this epoch has installed the true keys of a state.
+fn check_image(world: &mut World, state: BackupId, epoch: base::Epoch) {
+    let (is_excused, image) = (world.may_be_corrupt(state), world.storage().images[&epoch].clone());
+    let difference = world.difference(state.epoch, state.revision, &image);
+    assert!(
+        world.holds("restored keys", difference.is_none(), is_excused),
+        "invariant 5: the restored {state} is wrong: {difference:?}"
+    );
+}
+
+/// A restore with `--at` has no write from after that time.
+fn check_time(world: &mut World, state: BackupId, at_ms: u64) {
+    let written =
+        world.generations[&base::Epoch::new(state.epoch)].keys.written.get(&state.revision);
+    let written_ms = written.map_or(0, |it| world.wall_ms(*it));
+    let early_ms = world.excuses().early_expiry_ms(written_ms);
+    // The time of a backup has whole seconds.
+    let late_ms = written_ms.saturating_sub(at_ms + 1000);
+    assert!(
+        world.holds("restored time", late_ms == 0, late_ms <= early_ms),
+        "invariant 5: the restored {state} was written {late_ms} ms after the time of `--at`"
+    );
+    world.coverage.insert("restore to a time");
+}
+
+/// Runs an interrupted command again. It must follow its restore to the end, with the same state.
+async fn resume(operator: &Operator, state: BackupId, options: Options) {
+    let before = operator.world.lock().last_restore();
+    let printed = checked(operator, Some(state), Options { interrupt: None, ..options }).await;
+    let world = &mut *operator.world.lock();
+    if let Some(epoch) =
+        world.last_restore().filter(|it| Some(*it) != before && printed.status == OK)
+    {
+        check_image(world, state, epoch);
+        world.coverage.insert("restore resumed");
+    }
 }
 
 impl World {
@@ -95,12 +148,22 @@ pub(super) async fn run(operator: &Operator, agent: usize) {
     let options = {
         let mut world = operator.world.lock();
         let interrupt = Instant::now() + world.duration(0..8000);
-        let interrupt = world.rng.random_ratio(1, 4).then_some(interrupt);
+        let interrupt = world.rng.random_ratio(1, 3).then_some(interrupt);
         Options { agent, is_dry_run: world.rng.random_ratio(1, 4), interrupt, ..Options::default() }
     };
-    let printed = checked(operator, Some(state), options).await;
-    let is_interrupted = printed.status == HELD && options.interrupt.is_some();
-    operator.world.lock().coverage.extend(is_interrupted.then_some("Ctrl-C in a restore"));
+    let at_ms = {
+        let world = &mut *operator.world.lock();
+        let written =
+            world.generations[&base::Epoch::new(state.epoch)].keys.written.get(&state.revision);
+        let at_ms = written.map(|it| world.wall_ms(*it).next_multiple_of(1000));
+        at_ms.filter(|_| options.interrupt.is_none() && world.rng.random())
+    };
+    let chosen = at_ms.is_none().then_some(state);
+    let printed = checked(operator, chosen, Options { at_ms, ..options }).await;
+    if printed.status == HELD && options.interrupt.is_some() {
+        operator.world.lock().coverage.insert("Ctrl-C in a restore");
+        Box::pin(resume(operator, state, options)).await;
+    }
 }
 
 /// Follows the advice for a cluster that has lost all its data: the latest state, or else any.

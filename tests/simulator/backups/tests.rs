@@ -2,70 +2,109 @@
 
 use crate::{
     Report, Script, run_script,
+    storage::settings::Family,
     tests::{check, check_replay, require, variable},
 };
 
-/// The fixed seeds must reach each of these.
-const REQUIRED_COVERAGE: [&str; 41] = [
+// The fixed seeds of each family must reach these situations.
+const ON_SMALL_DISKS: [&str; 4] = [
+    "deletion for space interrupted",
+    "delta deleted for space",
+    "deltas merged",
+    "restore on full disks",
+];
+const ON_THREE_HOSTS: [&str; 20] = [
     "automatic recovery",
     "backup across a restore",
-    "backup create",
-    "backup prune",
-    "backup pruned",
     "backup pruned in the bucket",
-    "backup restored",
     "backup verify",
     "backups without the leader agent",
     "corrupt member",
-    "Ctrl-C in a restore",
-    "delta deleted for space",
-    "delta pruned",
-    "deltas merged",
-    "dry run beside a restore",
+    "corrupt member replaced",
     "file read through another agent",
-    "gap after a compaction",
-    "gap after a deletion",
-    "gap found after a restart",
-    "gap without any backup",
     "incomplete listing",
-    "last copy destroyed",
     "latest state restored",
     "log extended by backups",
-    "loss reported",
-    "lost revision named",
-    "power cut between two disk operations",
-    "prune beside another spec",
+    "outage after a clock jump",
     "rebuild from a kit",
     "rebuild from the bucket",
     "rebuild reads the bucket on a host",
     "rebuild resumed",
-    "reported state expired",
-    "restore",
     "restore loses the leader agent",
     "restore loses the snapshot's host",
-    "restore on full disks",
+    "uploads beside a full disk",
+    "uploads checked",
+];
+const IN_MIXED_LIVES: [&str; 23] = [
+    "backup create",
+    "backup prune",
+    "backup pruned",
+    "backup restored",
+    "Ctrl-C in a restore",
+    "delta pruned",
+    "dry run beside a restore",
+    "gap after a compaction",
+    "gap after a deletion",
+    "gap found after a restart",
+    "gap without any backup",
+    "last copy destroyed",
+    "loss reported",
+    "lost revision named",
+    "power cut between two disk operations",
+    "prune beside another spec",
+    "reported state expired",
+    "restore",
+    "restore resumed",
+    "restore to a time",
     "state restored from deltas",
     "test restore without keys",
     "unmounted disk",
-    "uploads beside a full disk",
 ];
+
+/// The quick test has the seeds below this one.
+const QUICK_SEEDS: u8 = 3;
 
 fn live(seed: u64) -> Report {
     run_script(seed, |_| false, Script::Backups)
 }
 
+fn require_of(family: Family, count: usize, situations: &[&str]) {
+    let seeds = (QUICK_SEEDS.into()..).filter(|it| Family::of(*it) == family);
+    require(live, seeds, count, situations);
+}
+
 #[test]
-fn backups_keep_their_promises() {
-    require(live, 0..30, &REQUIRED_COVERAGE);
+fn a_few_lives_keep_their_promises() {
+    require(live, 0.., QUICK_SEEDS.into(), &[]);
+}
+
+#[test]
+fn many_lives_on_small_disks_keep_their_promises() {
+    require_of(Family::SmallDisks, 5, &ON_SMALL_DISKS);
+}
+
+#[test]
+fn many_lives_on_three_hosts_keep_their_promises() {
+    require_of(Family::Hosts, 7, &ON_THREE_HOSTS);
+}
+
+#[test]
+fn many_lives_with_mixed_settings_keep_their_promises() {
+    require_of(Family::Mixed, 10, &IN_MIXED_LIVES);
 }
 
 #[test]
 fn the_same_seed_gives_the_same_life() {
-    check_replay(live, 0..3);
+    check_replay(live, 1..2);
 }
 
 #[test]
-fn soak_backups_keep_their_promises() {
+fn soak_the_same_seed_gives_the_same_life() {
+    check_replay(live, 0..15);
+}
+
+#[test]
+fn soak_lives_keep_their_promises() {
     const COUNT: u64 = 200;
     let first = variable("PROPTEST_RNG_SEED").unwrap_or(0) % (1 << 32) * COUNT;
     check(live, first..first + COUNT);

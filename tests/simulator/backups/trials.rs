@@ -1,6 +1,6 @@
 //! Promises that hold only without other faults. A life ends with one of these trials.
 
-use backup::{BackupId, Catalog, DeltaId, FileId, ListedLocation, Revisions, Store};
+use backup::{BackupId, DeltaId, FileId, ListedLocation, Revisions, Store};
 use base::limits::DISK_RESERVE;
 use disk::Disk as _;
 use host::problem::ProblemCode;
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     operator::Operator,
-    storage::settings::{DIRECTORY, OffHost},
+    storage::settings::{DIRECTORY, Family, OffHost},
     world::{World, delay},
 };
 
@@ -30,46 +30,61 @@ const LISTED: Duration = Duration::from_secs(5);
 /// The budget deletes nothing to gain less than 1 MiB, and the latest deltas may not be uploaded yet.
 const COPIES_MAX: u64 = 5 << 18;
 
-pub(super) async fn run(operator: &Operator) {
-    let (settings, kind, is_undisturbed, is_corrupt) = {
-        let mut world = operator.world.lock();
-        let is_undisturbed =
-            world.surely_listed().is_some() && world.storage().promises.skew.is_zero();
-        let is_corrupt = world.storage().promises.corrupt_since.is_some();
-        (world.storage().settings, world.rng.random_range(0..6), is_undisturbed, is_corrupt)
-    };
+#[derive(Debug, Clone, Copy)]
+enum Trial {
+    RestoreOnFullDisks,
+    RestoreBesideDryRun,
+    LostRevision,
+    Gaps,
+    OutageAfterClockJump,
+    ReplacedCorruptMember,
+    LostLeaderAgent,
+    BackupAcrossRestore,
+    FullLeaderDisk,
+}
+
+/// The trials of a family take turns. One that the settings or the faults rule out yields to the next.
+fn choose(world: &mut World, hosts: usize) -> Trial {
+    let (settings, is_corrupt) = (world.storage().settings, world.has_wrong_writes());
+    let excuses = world.excuses();
+    let is_undisturbed = excuses.damages.is_empty() && excuses.jumps.is_empty();
     let may_delete = settings.off_host != OffHost::LockedBucket;
-    let has_hosts = operator.size > 1 && !settings.has_small_disks;
-    let start = |name| operator.world.lock().note(format_args!("the life ends with {name}"));
-    match kind {
-        0..5 if settings.has_small_disks && settings.off_host == OffHost::Bucket => {
-            start("a restore on full disks");
-            Box::pin(restore_on_full_disks(operator)).await;
-        }
-        0..4 if settings.keep_deltas > OWED_MARGIN + LISTED && is_undisturbed && may_delete => {
-            start("the deletion of a revision");
-            lose_revision(operator).await;
-        }
-        0..3 if may_delete && !settings.has_small_disks && !is_corrupt => {
-            start("gaps");
-            Box::pin(gaps::run(operator)).await;
-        }
-        0 | 3 if has_hosts => {
-            start("the loss of the leader agent");
-            hosts::lose_leader_agent(operator).await;
-        }
-        1 | 4 if has_hosts => {
-            start("a backup across a restore");
-            Box::pin(hosts::back_up_across_restore(operator)).await;
-        }
-        2 | 5 if has_hosts && settings.has_bucket() && !is_corrupt => {
-            start("a full disk on the leader agent's host");
-            Box::pin(hosts::fill_leader_disk(operator)).await;
-        }
-        _ => {
-            start("a restore during a dry run");
-            Box::pin(restore_beside_dry_run(operator)).await;
-        }
+    let keeps_long = settings.keep_deltas > OWED_MARGIN + LISTED && settings.max_bytes.is_none();
+    let trials: &[_] = match settings.family {
+        Family::SmallDisks => &[(Trial::RestoreOnFullDisks, settings.off_host == OffHost::Bucket)],
+        _ if keeps_long && is_undisturbed && may_delete => &[(Trial::LostRevision, true)],
+        Family::Hosts => &[
+            (Trial::OutageAfterClockJump, true),
+            (Trial::ReplacedCorruptMember, !is_corrupt),
+            (Trial::FullLeaderDisk, !is_corrupt),
+            (Trial::BackupAcrossRestore, true),
+            (Trial::LostLeaderAgent, true),
+        ],
+        Family::Mixed => &[
+            (Trial::Gaps, may_delete && !is_corrupt),
+            (Trial::Gaps, may_delete && !is_corrupt),
+            (Trial::LostLeaderAgent, hosts > 1),
+            (Trial::RestoreBesideDryRun, true),
+        ],
+    };
+    let first = usize::try_from(settings.turn).unwrap() % trials.len();
+    let possible = trials[first..].iter().find(|(_, is_possible)| *is_possible);
+    possible.map_or(Trial::RestoreBesideDryRun, |it| it.0)
+}
+
+pub(super) async fn run(operator: &mut Operator) {
+    let trial = choose(&mut operator.world.lock(), operator.size);
+    operator.world.lock().note(format_args!("the life ends with the trial {trial:?}"));
+    match trial {
+        Trial::RestoreOnFullDisks => Box::pin(restore_on_full_disks(operator)).await,
+        Trial::RestoreBesideDryRun => Box::pin(restore_beside_dry_run(operator)).await,
+        Trial::LostRevision => lose_revision(operator).await,
+        Trial::Gaps => Box::pin(gaps::run(operator)).await,
+        Trial::OutageAfterClockJump => hosts::jump_before_outage(operator).await,
+        Trial::ReplacedCorruptMember => Box::pin(hosts::replace_corrupt_member(operator)).await,
+        Trial::LostLeaderAgent => hosts::lose_leader_agent(operator).await,
+        Trial::BackupAcrossRestore => Box::pin(hosts::back_up_across_restore(operator)).await,
+        Trial::FullLeaderDisk => Box::pin(hosts::fill_leader_disk(operator)).await,
     }
 }
 
@@ -86,8 +101,9 @@ async fn restore_beside_dry_run(operator: &Operator) {
     let (state, options) = latest(operator).await;
     // A restore beside it would hide the effects of a dry run.
     let printed = checked(operator, Some(state), Options { is_dry_run: true, ..options }).await;
+    let is_excused = operator.world.lock().may_be_corrupt(state);
     assert!(
-        printed.status == OK || operator.world.lock().may_be_corrupt(state),
+        operator.world.lock().holds("command", printed.status == OK, is_excused),
         "invariant 8: a dry run fails without a fault: {printed:?}"
     );
     let (state, options) = latest(operator).await;
@@ -99,8 +115,9 @@ async fn restore_beside_dry_run(operator: &Operator) {
     let (printed, ()) =
         futures::join!(Box::pin(checked(operator, Some(state), options)), Box::pin(dry_run));
     let mut world = operator.world.lock();
+    let is_excused = world.may_be_corrupt(state);
     assert!(
-        printed.status == OK || world.may_be_corrupt(state),
+        world.holds("command", printed.status == OK, is_excused),
         "invariant 8: a restore fails without a fault: {printed:?}"
     );
     world.coverage.insert("dry run beside a restore");
@@ -111,7 +128,7 @@ async fn restore_on_full_disks(operator: &Operator) {
     // Without writes, the shortage stays the same, and so do the copies that could relieve it.
     if operator.world.lock().rng.random_ratio(2, 3) {
         for _ in 0..30 {
-            if copied_history(&operator.world.lock()).iter().any(|it| *it >= COPIES_MAX) {
+            if copied_history(&mut operator.world.lock()).iter().any(|it| *it >= COPIES_MAX) {
                 break;
             }
             sleep(Duration::from_secs(5)).await;
@@ -133,15 +150,16 @@ async fn restore_on_full_disks(operator: &Operator) {
     // The budget ignores a shortage that may be brief.
     sleep(Duration::from_secs(135)).await;
     // Deltas become history with each backup, and the budget needs one survey to notice that.
-    let before = copied_history(&operator.world.lock());
+    let before = copied_history(&mut operator.world.lock());
     sleep(Duration::from_secs(15)).await;
     let (state, options) = latest(operator).await;
     let dry_run = checked(operator, Some(state), Options { is_dry_run: true, ..options }).await;
     let printed = checked(operator, Some(state), options).await;
     let mut world = operator.world.lock();
-    let kept = copied_history(&world).into_iter().zip(before).map(|(now, before)| now.min(before));
+    let kept =
+        copied_history(&mut world).into_iter().zip(before).map(|(now, before)| now.min(before));
     let bytes = kept.max().unwrap_or(0);
-    let may_differ = world.storage().promises.corrupt_since.is_some();
+    let may_differ = world.has_wrong_writes();
     assert!(
         printed.status == OK || dry_run.status != OK || may_differ || bytes < COPIES_MAX,
         "invariant 10: a host keeps {bytes} bytes that the bucket has, but: {printed:?}"
@@ -151,16 +169,14 @@ async fn restore_on_full_disks(operator: &Operator) {
 
 /// The bytes of deltas that each host has before its latest verified backup. Those between two backups
 /// count only if the bucket has and restores them all.
-fn copied_history(world: &World) -> Vec<u64> {
+fn copied_history(world: &mut World) -> Vec<u64> {
     let mut stores = world.locations();
     let bucket = ListedLocation::list(stores.pop().expect("there is a bucket")).unwrap();
     let revisions = |id: DeltaId| Revisions::of(FileId::Delta(id));
     let held = Vec::from_iter(
         bucket.inventory.deltas.iter().filter(|it| it.1 > 0).map(|it| revisions(it.0)),
     );
-    let catalog = Catalog::new(vec![bucket]);
-    catalog.check_all();
-    let restorable = Revisions::restorable(&catalog);
+    let restorable = world.restorable_from_bucket();
     let is_copy = |id| {
         [&held, &restorable].iter().all(|it| Revisions::without(&[revisions(id)], it).is_empty())
     };

@@ -55,6 +55,8 @@ pub(super) struct Options {
     /// Passes `--confirm-old-hosts-gone`.
     pub(super) is_rebuild: bool,
     pub(super) revision: Option<i64>,
+    /// The time of `--at`, in milliseconds since 1970.
+    pub(super) at_ms: Option<u64>,
     pub(super) is_dry_run: bool,
     /// When the operator presses Ctrl-C.
     pub(super) interrupt: Option<Instant>,
@@ -66,7 +68,7 @@ pub(super) struct Printed {
     pub(super) status: u8,
     /// The error, or the agents' last line.
     pub(super) last: String,
-    pub(super) has_warned: bool,
+    pub(super) warnings: String,
 }
 
 struct Machine {
@@ -111,8 +113,12 @@ fn prepare(operator: &Operator, options: Options) -> (Machine, BackupSource, Ses
     let (world, agent) = (operator.world.clone(), options.agent);
     let (spec, channel) = (operator.spec_text(), connections::from_workstation(&world, agent));
     let machine = Machine { world: world.clone(), spec, agent, channel };
-    let terminal =
-        Terminal { world, interrupt: options.interrupt, last: String::new(), has_warned: false };
+    let terminal = Terminal {
+        world,
+        interrupt: options.interrupt,
+        last: String::new(),
+        warnings: String::new(),
+    };
     let mut world = operator.world.lock();
     let environment = Environment {
         manager: "/simulated/bin/etcd-manager".into(),
@@ -134,13 +140,16 @@ fn prepare(operator: &Operator, options: Options) -> (Machine, BackupSource, Ses
     (machine, source, Session::new(environment, terminal))
 }
 
-/// Lists the backups as `backup export` does. Also returns whether that has warned of something.
-pub(super) async fn list(operator: &Operator, options: Options) -> Option<(ClusterBackups, bool)> {
+/// Lists the backups as `backup export` does. Also returns its warnings.
+pub(super) async fn list(
+    operator: &Operator,
+    options: Options,
+) -> Option<(ClusterBackups, String)> {
     let (machine, source, mut session) = prepare(operator, options);
     let listed = Box::pin(discover::list_cluster_backups(&source, &mut session));
     let listed =
         timeout(OPERATION_MAX, run_on(Rc::new(machine), listed)).await.expect("a listing ends");
-    Some((listed.ok()?, session.has_warned))
+    Some((listed.ok()?, session.warnings.clone()))
 }
 
 /// Does the part of `init --from` that needs no certificates. Returns false if the bucket has no kit yet.
@@ -177,13 +186,14 @@ pub(super) async fn prune(operator: &Operator, agent: usize) {
 /// Runs `etcd-manager restore --again --trust-records --confirm c`.
 pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
     let (machine, source, mut session) = prepare(operator, options);
-    let Options { agent, revision, is_dry_run, .. } = options;
+    let Options { agent, revision, at_ms, is_dry_run, .. } = options;
     session.line(&format!(
-        "restore through host {}, revision {revision:?}, dry run: {is_dry_run}",
+        "restore through host {}, revision {revision:?}, time {at_ms:?}, dry run: {is_dry_run}",
         agent + 1
     ));
+    let at = at_ms.map(|it| std::time::UNIX_EPOCH + Duration::from_millis(it));
     let request = RestoreRequest {
-        selector: RestorePointSelector { revision, ..RestorePointSelector::default() },
+        selector: RestorePointSelector { at, revision, ..RestorePointSelector::default() },
         from_snapshot: None,
         prefix: None,
         overwrite: false,
@@ -210,7 +220,7 @@ pub(super) async fn restore(operator: &Operator, options: Options) -> Printed {
     let status = ops::audit::exit_status(&result);
     let last = result.err().map_or_else(|| session.last.clone(), |it| it.text);
     session.line(&format!("exit status {status}: {last}"));
-    Printed { status, last, has_warned: session.has_warned }
+    Printed { status, last, warnings: session.warnings.clone() }
 }
 
 /// Adds the output to the trace. It has no input.
@@ -218,7 +228,7 @@ struct Terminal {
     world: SharedWorld,
     interrupt: Option<Instant>,
     last: String,
-    has_warned: bool,
+    warnings: String,
 }
 
 impl Reporter for Terminal {
@@ -231,7 +241,7 @@ impl Reporter for Terminal {
     }
 
     fn warning(&mut self, text: &str) {
-        self.has_warned = true;
+        self.warnings.push_str(text);
         self.line(&format!("warning: {text}"));
     }
 

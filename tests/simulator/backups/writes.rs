@@ -27,7 +27,7 @@ fn act(world: &mut World, number: i64) {
     if world.storage().is_quiet {
         return;
     }
-    let has_small_disks = world.storage().settings.has_small_disks;
+    let has_small_disks = world.storage().disks[0].is_small();
     let World { generations, rng, nodes, .. } = world;
     let Some(etcd) = generations.values_mut().next_back().filter(|it| it.leader.is_some()) else {
         return;

@@ -9,13 +9,22 @@ use std::{
     },
 };
 
+use backup::FileId;
 use base::limits::rebuild_bytes;
 use disk::{Attributes, DirItem, Disk, DiskFile, DiskLock, Open, sim::SimDisk};
+use parking_lot::Mutex;
 
 use super::{referee::Referee, settings::DIRECTORY};
 
 /// The room for backups and their work on a small disk.
 const SMALL_BYTES: u64 = 4 << 20;
+
+/// Interrupts a deletion for space after its first delta.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interruption {
+    Error,
+    PowerCut,
+}
 
 #[derive(Debug)]
 pub(crate) struct Disks {
@@ -23,13 +32,25 @@ pub(crate) struct Disks {
     system: Arc<SimDisk>,
     pub(crate) backups: Arc<SimDisk>,
     is_mounted: AtomicBool,
+    is_small: AtomicBool,
+    pub(crate) interruption: Mutex<Option<Interruption>>,
+    /// Whether the next deletion fails.
+    refuses_removal: AtomicBool,
     referee: Arc<Referee>,
 }
 
 impl Disks {
     pub(crate) fn new(host: usize, system: Arc<SimDisk>, referee: Arc<Referee>) -> Self {
-        let disks =
-            Self { host, system, backups: Arc::default(), is_mounted: true.into(), referee };
+        let disks = Self {
+            host,
+            system,
+            backups: Arc::default(),
+            is_mounted: true.into(),
+            is_small: (referee.settings.has_small_disks || referee.settings.lacks_space).into(),
+            interruption: Mutex::default(),
+            refuses_removal: false.into(),
+            referee,
+        };
         for disk in [&disks.system, &disks.backups] {
             disk.create_dir_all(DIRECTORY.as_ref()).unwrap();
         }
@@ -41,6 +62,16 @@ impl Disks {
         self.is_mounted.store(is_mounted, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_small(&self) -> bool {
+        self.is_small.load(Ordering::Relaxed)
+    }
+
+    /// Withdraws a waiting interruption, and enlarges a disk that is too small without `fit-disk`.
+    pub(crate) fn repair(&self) {
+        *self.interruption.lock() = None;
+        self.is_small.store(self.referee.settings.has_small_disks, Ordering::Relaxed);
+    }
+
     /// Gives the backup disk its usual capacity.
     pub(crate) fn make_room(&self) {
         self.take_room(0);
@@ -49,7 +80,7 @@ impl Disks {
     /// Lets other files take a part of a small disk.
     pub(crate) fn take_room(&self, bytes: u64) {
         let small = base::limits::DISK_RESERVE + rebuild_bytes(0) + SMALL_BYTES;
-        self.backups.limit_bytes(self.referee.settings.has_small_disks.then_some(small - bytes));
+        self.backups.limit_bytes(self.is_small().then_some(small - bytes));
     }
 
     /// Loses a part of the data that is not synced.
@@ -97,10 +128,24 @@ impl Disk for Disks {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        if self.is_on_backup_disk(path) && self.backups.exists(path)? {
-            self.referee.check_local_deletion(self.host, &self.backups, path);
+        if !self.is_on_backup_disk(path) || !self.backups.exists(path)? {
+            return self.at(path).remove_file(path);
         }
-        self.at(path).remove_file(path)
+        if self.refuses_removal.swap(false, Ordering::Relaxed) {
+            return Err(disk::sim::Fault::Eio.into());
+        }
+        let for_space = self.referee.check_local_deletion(self.host, &self.backups, path);
+        self.backups.remove_file(path)?;
+        let Some(file) = for_space else { return Ok(()) };
+        self.referee.await_event(self.host, file);
+        let interruption = self.interruption.lock().take_if(|_| matches!(file, FileId::Delta(_)));
+        match interruption {
+            Some(Interruption::Error) => self.refuses_removal.store(true, Ordering::Relaxed),
+            Some(Interruption::PowerCut) => self.backups.power_off_after(0),
+            None => return Ok(()),
+        }
+        self.referee.note_situation("deletion for space interrupted");
+        Ok(())
     }
 
     fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {

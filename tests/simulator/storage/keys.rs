@@ -46,6 +46,8 @@ pub(crate) struct KeySpace {
     pub(crate) compacted: i64,
     /// The granted TTL of each lease.
     pub(crate) leases: BTreeMap<i64, i64>,
+    /// The leases whose TTL a recorder had a reason to miss.
+    pub(crate) unknown_ttls: BTreeSet<i64>,
     /// When each revision was acknowledged.
     pub(crate) written: BTreeMap<i64, Instant>,
 }
@@ -57,6 +59,7 @@ impl Default for KeySpace {
             revision: 1,
             compacted: -1,
             leases: BTreeMap::new(),
+            unknown_ttls: BTreeSet::new(),
             written: BTreeMap::new(),
         }
     }
@@ -140,12 +143,14 @@ impl KeySpace {
     /// The start of a new generation, whose revision has been raised by `bump`.
     pub(crate) fn restarted(&self, revision: i64, bump: i64) -> Self {
         let leases = self.leases_at(revision);
+        let substituted = self.leases.iter().filter(|it| *it.1 == backup::SUBSTITUTE_TTL);
         let (rows, revision) = (self.stored(revision, revision), revision + bump);
         Self {
             rows,
             revision,
             compacted: revision,
             leases,
+            unknown_ttls: BTreeSet::from_iter(substituted.map(|it| *it.0)),
             written: [(revision, Instant::now())].into(),
         }
     }
@@ -225,10 +230,10 @@ impl KeySpace {
             return Some(format!("key {key:?} differs"));
         }
         let lacks = |id: &i64| {
-            restored
-                .leases
-                .get(id)
-                .is_none_or(|ttl| ![ttl_of(*id), backup::SUBSTITUTE_TTL].contains(ttl))
+            let may_be_unknown = self.unknown_ttls.contains(id) || !self.leases.contains_key(id);
+            let is_right =
+                |ttl| ttl == ttl_of(*id) || may_be_unknown && ttl == backup::SUBSTITUTE_TTL;
+            !restored.leases.get(id).copied().is_some_and(is_right)
         };
         let lease = found.values().map(|it| it.lease).filter(|it| *it != 0).find(lacks)?;
         Some(format!("lease {lease} has the TTL {:?}", restored.leases.get(&lease)))

@@ -13,7 +13,6 @@ use crate::node::{Link, Node};
 
 /// Several times the length of the longest ordinary run.
 const ENTRIES_MAX: usize = 2000;
-const SPACE_EVENT: &str = "of disk space by deleting";
 
 pub(crate) struct ControlLog {
     initial: Arc<ControlState>,
@@ -122,9 +121,9 @@ impl World {
             self.note_entry(from, entry);
             self.check_entry(entry);
             if let (Some(storage), Entry::Event { text, .. }) = (&self.storage, entry)
-                && text.contains(SPACE_EVENT)
+                && text.contains("disk space")
             {
-                storage.referee.excuse_event(from);
+                storage.referee.note_event(from, text);
             }
         }
         self.log.entries.push(committed);

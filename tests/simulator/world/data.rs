@@ -8,16 +8,42 @@ use base::Epoch;
 use control::recovery::Recovery;
 use host::ImageFacts;
 use lineage::{Choice, Loss};
+use parking_lot::MutexGuard;
+use tokio::time::Instant;
 
 use super::World;
 use crate::{
     node::Link,
-    storage::{Storage, keys::KeySpace},
+    process::wall_ms,
+    storage::{Storage, excuses::Excuses, keys::KeySpace},
 };
 
 impl World {
     pub(crate) fn storage(&mut self) -> &mut Storage {
         self.storage.as_mut().expect("the cluster has backups")
+    }
+
+    pub(crate) fn excuses(&self) -> MutexGuard<'_, Excuses> {
+        let mut excuses = self.storage.as_ref().unwrap().referee.excuses.lock();
+        excuses.now_ms = self.now_ms();
+        excuses
+    }
+
+    /// Counts an assertion that has an excuse, and returns whether it passes.
+    #[expect(clippy::fn_params_excessive_bools, reason = "every assertion has these two parts")]
+    pub(crate) fn holds(&mut self, kind: &'static str, is_true: bool, is_excused: bool) -> bool {
+        let (due, excused) = self.tally.entry(kind).or_default();
+        *due += 1;
+        *excused += u32::from(!is_true && is_excused);
+        is_true || is_excused
+    }
+
+    pub(crate) fn wall_ms(&self, at: Instant) -> u64 {
+        wall_ms(at - self.started)
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.wall_ms(Instant::now())
     }
 
     pub(super) fn step_storage(&mut self) {
@@ -26,10 +52,14 @@ impl World {
             .bucket_faults
             .lock()
             .step(self.nodes.iter().map(|it| it.link == Link::Connected).collect());
+        storage.referee.excuses.lock().now_ms = self.now_ms();
         let cut = storage.disks.iter().position(|it| it.backups.is_off());
         let findings = storage.referee.take_findings();
         findings.notes.into_iter().for_each(|it| self.note(it));
         self.coverage.extend(findings.coverage);
+        for (kind, is_excused) in findings.checks {
+            self.holds(kind, !is_excused, true);
+        }
         assert!(findings.violations.is_empty(), "{}", findings.violations[0]);
         if let Some(index) = cut {
             self.coverage.insert("power cut between two disk operations");
@@ -65,14 +95,13 @@ impl World {
             return;
         };
         let (epoch, revision) = (self.etcd().epoch.get(), salvage.revision);
-        if !self.may_be_corrupt(BackupId { epoch, revision, at_s: 0 }) {
-            let image = &self.storage.as_ref().unwrap().images[&new];
-            let difference = self.etcd().keys.difference(revision, image);
-            assert!(
-                difference.is_none(),
-                "invariant 5: the recovered keys are wrong: {difference:?}"
-            );
-        }
+        let is_excused = self.may_be_corrupt(BackupId { epoch, revision, at_s: 0 });
+        let image = &self.storage.as_ref().unwrap().images[&new];
+        let difference = self.etcd().keys.difference(revision, image);
+        assert!(
+            self.holds("restored keys", difference.is_none(), is_excused),
+            "invariant 5: the recovered keys are wrong: {difference:?}"
+        );
         let lost = (self.etcd().keys.revision - revision).unsigned_abs();
         let is_covered = match salvage.remaining(recovery.chosen.as_ref().unwrap().loss) {
             Loss::None => lost == 0,
