@@ -56,7 +56,7 @@ pub enum Stage {
 #[derive(Debug)]
 enum Destination {
     File(Box<dyn DiskFile>, Hashed<Sink>),
-    Object(Upload),
+    Object(Box<Upload>),
 }
 
 /// The copy of one backup, in short steps. After an error, the next step resumes it or starts over.
@@ -171,7 +171,7 @@ impl Transfer {
         let bytes = manifest.stored.bytes;
         self.source.open()?;
         self.destination = Some(if to.is_object_store() {
-            Destination::Object(Upload::start(&self.source, to, &self.working_file)?)
+            Destination::Object(Box::new(Upload::start(&self.source, to, &self.working_file)?))
         } else {
             to.create()?;
             if_found(to.disk.remove_file(&self.working_file))?;

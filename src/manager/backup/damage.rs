@@ -45,7 +45,7 @@ impl ListedDirectory {
                 // A missing key has its own warning.
                 Err(error) if error.kind() == NO_KEY => {}
                 Err(error) => {
-                    drop(report.unreadable.insert(file, format!("cannot read {file}: {error}")))
+                    report.unreadable.insert(file, format!("cannot read {file}: {error}"));
                 }
             }
         }

@@ -186,7 +186,7 @@ impl Store {
             match deletion.file {
                 FileId::Backup(id) => self.remove(id).and_then(|()| self.remove_included(id))?,
                 FileId::Delta(id) if deletion.reason == Reason::Contradicted => {
-                    self.invalidate_file(&id.to_string())?
+                    self.invalidate_file(&id.to_string())?;
                 }
                 FileId::Delta(id) => self.remove_delta(id)?,
             }

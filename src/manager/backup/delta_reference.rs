@@ -94,12 +94,13 @@ impl Store {
     }
 
     pub(crate) fn merge_deltas(&self, host: &str) -> io::Result<()> {
-        self.merge_among(&mut self.deltas()?.into_iter().collect(), host)
+        let ids = Vec::from_iter(crate::chain::to_merge(&self.deltas()?).iter().map(|it| it.0));
+        self.merge(&ids, host, &mut Vec::new()).map(drop)
     }
 
     #[expect(clippy::needless_pass_by_value, reason = "callers have no further use for the delta")]
     pub(crate) fn add_delta(&self, delta: Delta, epoch: u64, host: &str) -> io::Result<()> {
-        self.add_and_list(delta.pack(epoch)?, host, None).map(drop)
+        self.append_delta(delta.pack(epoch)?, host, &self.deltas()?)
     }
 
     /// Like [`Store::write_packed`], for a decoded delta.

@@ -105,7 +105,7 @@ pub(crate) fn backup(
         facts,
         keys: None,
         hash: None,
-        confirmed_by: None,
+        confirmed_by: Some(vec!["n2".to_owned()]),
         snapshot,
         stored: Content::default(),
         build: String::new(),

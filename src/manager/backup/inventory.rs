@@ -129,7 +129,9 @@ impl Inventory {
             },
             Change::Deleted(FileId::Backup(id)) => self.backups.retain(|it| it.id != *id),
             Change::Deleted(FileId::Delta(id)) => {
-                drop(delta_at(id).map(|at| self.deltas.remove(at)))
+                if let Ok(at) = delta_at(id) {
+                    self.deltas.remove(at);
+                }
             }
             Change::Discarded(id) => self.quarantined.retain(|it| it != id),
         }

@@ -46,7 +46,7 @@ impl Store {
         let deletions =
             Vec::from_iter(replaced.map(|file| Deletion { file, reason: Reason::Merged(into) }));
         self.delete_among([].into_iter(), &deletions, true, |it| {
-            changes.push(Change::Deleted(it.file))
+            changes.push(Change::Deleted(it.file));
         })?;
         Ok(obstacle)
     }

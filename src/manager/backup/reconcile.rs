@@ -6,6 +6,8 @@
 //! two results, nothing happens before [`Reconciler::deadline`]. See docs/internals/architecture.md.
 
 mod disputes;
+#[cfg(test)]
+pub(crate) mod driver;
 mod location;
 mod losses;
 mod off_host;
@@ -20,7 +22,7 @@ mod settings;
 mod space;
 mod task;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod work;
 mod worker;
 

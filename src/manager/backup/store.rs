@@ -95,7 +95,7 @@ impl Store {
     /// Whether it is in an object store, even one that is read through an agent.
     #[must_use]
     pub fn is_object_store(&self) -> bool {
-        self.remote.as_ref().map_or(self.bucket.is_some(), |it| it.is_object_store())
+        self.remote.as_ref().map_or_else(|| self.bucket.is_some(), |it| it.is_object_store())
     }
 
     /// Names it in a message. A local directory gets the name of its `host`.

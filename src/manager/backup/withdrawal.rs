@@ -38,7 +38,7 @@ impl ListedLocation {
             self.keep_other_revisions(id, wrong, changes)?;
             let deletion = Deletion { file: FileId::Delta(id), reason: Reason::Contradicted };
             self.store.delete_among([].into_iter(), &[deletion], true, |it| {
-                changes.push(Change::Deleted(it.file))
+                changes.push(Change::Deleted(it.file));
             })?;
         }
         Ok(())

@@ -9,8 +9,9 @@ use wire::mvccpb::Event;
 
 use super::*;
 use crate::{
-    History, Recording, Refill,
+    History, Recording,
     fixture::{backup, history, snapshot},
+    reconcile::driver::Driver,
 };
 
 const OUT: &str = "/scratch/out";
@@ -175,11 +176,6 @@ fn offered(catalog: &Catalog) -> BTreeSet<i64> {
     catalog.ranges().iter().flat_map(|range| range.first.revision..=range.last.revision).collect()
 }
 
-fn keep_everything() -> spec::BackupSpec {
-    let text = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\nto = '/b'\nkeep-last = 9\n";
-    spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap()
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: prop::test_runner::RngSeed::Fixed(53),
@@ -208,21 +204,9 @@ proptest! {
     fn a_refilled_directory_alone_restores_all_that_any_copy_had(recorders in recorders(), harms in harms()) {
         let hosts = Hosts::new(18, &[2, 7, 13], &recorders);
         let expected = hosts.harm_files(&harms);
-        let source = hosts.source(0);
-        let backups = source.inventory.backups.iter().map(|it| FileId::Backup(it.id));
-        for file in backups.chain(source.inventory.deltas.iter().map(|(id, _)| FileId::Delta(*id))) {
-            source.scrub(file, 0).unwrap();
-        }
-        let refill = Refill {
-            target: &crate::Directory(hosts.source(0)),
-            catalog: &hosts.catalog(),
-            rules: &keep_everything(),
-            recorded: Some(BackupId { epoch: 1, revision: 18, at_s: 0 }),
-            floor: 0,
-            host: "h",
-            now_s: 0,
-        };
-        drop(refill.run());
+        // Each host finds its own damage first.
+        hosts.stores.iter().for_each(|it| _ = Driver::refill(it, &[], 18).run(1));
+        Driver::refill(&hosts.stores[0], &hosts.stores[1..], 18).run(10);
         let alone = Catalog::new(vec![hosts.source(0)]);
         prop_assert_eq!(&offered(&alone), &expected, "no damaged file is listed any more");
         prop_assert!(expected.iter().all(|revision| hosts.restores(&alone, *revision)));
@@ -295,7 +279,8 @@ fn a_delta_that_the_keys_of_its_backups_do_not_open_is_damaged() {
 #[test]
 fn a_refill_fetches_nothing_that_retention_would_prune() {
     let hosts = Hosts::new(18, &[2, 7, 13], &[Recorder { delta_size: 1, ahead_ms: 0 }; 2]);
-    let mut rules = keep_everything();
+    let mut driver = Driver::refill(&hosts.stores[0], &hosts.stores[1..], 18);
+    let mut rules = driver.settings.rules.clone();
     rules.keep =
         spec::Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..rules.keep };
     let (source, now_s) = (hosts.source(0), 10_000_000);
@@ -303,11 +288,14 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
         crate::evaluate(&source.inventory.backups, &source.inventory.deltas, &rules, now_s);
     evaluated.deltas.iter().for_each(|(id, _)| source.store.remove_delta(*id).unwrap());
     source.inventory.backups[1..].iter().for_each(|it| source.store.remove(it.id).unwrap());
-    let (target, catalog) = (&crate::Directory(hosts.source(0)), &hosts.catalog());
+    let target = hosts.source(0);
     assert_eq!(target.inventory.deltas[0].0.after, 12, "the earlier ones are pruned");
     assert_eq!(target.lost_since(&source.inventory, std::slice::from_ref(&rules), now_s), None);
-    assert!(
-        !Refill { target, catalog, rules: &rules, recorded: None, floor: 0, host: "h", now_s }
-            .has_work()
+    (driver.settings.rules, driver.start_ms) = (rules, now_s * 1000);
+    let operations = hosts.disk.operations();
+    driver.run(10);
+    assert_eq!(
+        (hosts.source(0).inventory, hosts.disk.operations()),
+        (target.inventory, operations)
     );
 }

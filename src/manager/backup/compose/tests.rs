@@ -196,10 +196,10 @@ fn merging_is_limited_by_the_uncompressed_size() {
         let delta = Delta { after: position, parts };
         position = delta.end();
         store.add_delta(delta, 1, "h1").unwrap();
-        store.merge_deltas("h1").unwrap();
     };
     (0..130).for_each(|_| add(200 << 10));
     (0..200).for_each(|_| add(10));
+    crate::reconcile::driver::Driver::refill(&store, &[], 0).run(1);
     let deltas = store.deltas().unwrap();
     let sizes = deltas.iter().map(|(id, _)| store.read_delta(*id).unwrap().bytes());
     assert!(sizes.max() < Some(9 << 20));

@@ -80,3 +80,14 @@ fn nothing_is_deleted_if_the_next_verified_backup_was_lost_after_the_choice() {
         assert!(!delete(&store, &[delta(&store, 4)], EXPIRED, true));
     }
 }
+
+#[test]
+fn a_delta_is_deleted_as_merged_only_if_the_merged_file_exists_and_has_its_revisions() {
+    let (store, _) = store();
+    let ids = Vec::from_iter(store.deltas().unwrap().into_iter().map(|(id, _)| id));
+    let into = DeltaId { after: ids[8].after, ..ids[10] };
+    let is_deleted = |id| delete(&store, &[FileId::Delta(id)], Reason::Merged(into), true);
+    assert!(!is_deleted(ids[9]));
+    disk::replace(&*store.disk, &store.dir().join(into.to_string()), b"merged").unwrap();
+    assert_eq!([into, ids[7], ids[9]].map(is_deleted), [false, false, true]);
+}

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use base::Backoff;
 
 use super::{
-    places::Places,
+    places::{Host, Places},
     settings::{Context, Effect},
     task::{Action, Comparison, Finding, Kind, Task},
 };
@@ -99,7 +99,7 @@ impl Disputes {
             (Some((mut range, purpose)), _) => {
                 if purpose == Comparison::Routine {
                     // The last revisions wait until another host has them.
-                    let others = places.hosts.iter().flat_map(|it| it.directories());
+                    let others = places.hosts.iter().flat_map(Host::directories);
                     let ends = others.filter_map(|it| Some(it.inventory.deltas.last()?.0.end));
                     let end = ends.filter(|it| it.epoch == range.epoch).map(|it| it.revision).max();
                     range.until = range.until.min(end.unwrap_or(0));

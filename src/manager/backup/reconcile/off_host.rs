@@ -82,20 +82,16 @@ impl OffHost {
         let Some(index) = self.listings.iter().position(|it| it.store.dir() == at) else { return };
         self.is_incomplete |= has_failed;
         let listing = &mut self.listings[index];
-        match finding {
-            Finding::Unconfirmed { file, .. } => {
-                self.read.insert((index, *file), false);
-                // It is no base for deltas either.
-                listing.inventory =
-                    listing.inventory.without(|it| it == *file && matches!(it, FileId::Backup(_)));
-            }
-            _ => {
-                self.read.extend(files.iter().map(|it| ((index, *it), !has_failed)));
-                let compared = same_as
-                    .iter()
-                    .map(|(local, runs)| (index, local.dir().to_owned(), runs.clone()));
-                self.compared.extend(compared);
-            }
+        if let Finding::Unconfirmed { file, .. } = finding {
+            self.read.insert((index, *file), false);
+            // It is no base for deltas either.
+            listing.inventory =
+                listing.inventory.without(|it| it == *file && matches!(it, FileId::Backup(_)));
+        } else {
+            self.read.extend(files.iter().map(|it| ((index, *it), !has_failed)));
+            let compared =
+                same_as.iter().map(|(local, runs)| (index, local.dir().to_owned(), runs.clone()));
+            self.compared.extend(compared);
         }
     }
 

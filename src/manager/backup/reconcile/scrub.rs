@@ -101,9 +101,8 @@ impl Scrub {
 
 #[cfg(test)]
 mod tests {
-    use backup::BackupId;
-
     use super::*;
+    use crate::BackupId;
 
     fn file(revision: i64) -> FileId {
         FileId::Backup(BackupId { epoch: 1, revision, at_s: 0 })
@@ -115,16 +114,16 @@ mod tests {
 
     #[test]
     fn routine_reads_are_paced_and_modified_files_are_read_at_once() {
-        let (mut scrub, start) = (Scrub::default(), Instant::now());
+        let (mut scrub, start) = (Scrub::default(), Duration::ZERO);
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut stamps = BTreeMap::from([(file(1), stamp(10)), (file(2), stamp(10))]);
-        assert_eq!(scrub.due(&stamps, at(0)), [file(2)]);
+        assert_eq!(scrub.due(&stamps, at(0), true), [file(2)]);
         stamps.insert(file(3), stamp(1));
-        assert_eq!(scrub.due(&stamps, at(5)), []);
+        assert_eq!(scrub.due(&stamps, at(5), true), []);
         stamps.extend([(file(3), stamp(2)), (file(4), stamp(0))]);
-        assert_eq!(scrub.due(&stamps, at(6)), [file(3), file(4)]);
-        assert_eq!(scrub.due(&stamps, at(10)), [file(1)]);
-        assert_eq!(scrub.due(&stamps, at(1000)), []);
-        assert_eq!(scrub.due(&stamps, start + PERIOD), [file(2)]);
+        assert_eq!(scrub.due(&stamps, at(6), true), [file(3), file(4)]);
+        assert_eq!(scrub.due(&stamps, at(10), true), [file(1)]);
+        assert_eq!(scrub.due(&stamps, at(1000), true), []);
+        assert_eq!(scrub.due(&stamps, start + PERIOD, true), [file(2)]);
     }
 }

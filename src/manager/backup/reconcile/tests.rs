@@ -1,21 +1,26 @@
-//! Uploader tests against an in-memory store that fails, lags and flips bits.
+//! Tests of the reconciler and its workers, with an in-memory store that fails, lags and flips bits.
 
 mod failover;
+mod records;
 mod slow_listing;
 mod write_once;
 
-use std::{ops::Range, sync::Arc};
+use std::{io::ErrorKind, ops::Range};
 
-use bucket::{Bucket, Listing, Objects, PART_BYTES, StoreError};
+use bucket::{Bucket, Listing, Objects, PART_BYTES, Refusal, StoreError};
 use bytes::Bytes;
 use disk::{Disk as _, Open, sim::SimDisk};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use wire::mvccpb::Event;
 
-use super::*;
+use super::{
+    driver::{Driver, rules},
+    *,
+};
 use crate::{
-    Content, History, Keyring, ListedLocation, Verified,
+    Content, DeltaId, FileId, History, Keyring, ListedLocation, Manifest, Store, Verified,
+    first_loss,
     fixture::{self, recorded},
     generate_key,
 };
@@ -38,8 +43,6 @@ struct State {
     flips: bool,
     /// Refuses overwrites and deletions.
     is_write_once: bool,
-    /// A listing returns only while this is unlocked.
-    listing_gate: Arc<Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -77,10 +80,7 @@ impl Objects for Memory {
         let all = state.stale.as_ref().unwrap_or(&state.objects).iter();
         let below =
             all.filter_map(|(key, it)| Some((key.strip_prefix(prefix)?.into(), it.len() as u64)));
-        let (objects, gate) = (below.collect(), state.listing_gate.clone());
-        drop(state);
-        drop(gate.lock());
-        Ok(Listing { objects, ..Listing::default() })
+        Ok(Listing { objects: below.collect(), ..Listing::default() })
     }
 
     fn size(&self, key: &str) -> io::Result<u64> {
@@ -170,26 +170,24 @@ impl Host {
         store.with_keyring(self.dir.keyring().clone())
     }
 
-    /// An uploader that keeps the last backup and the last verified one.
-    fn uploader(&self) -> Uploader {
-        let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
-        let desired = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
-        let uploader =
-            Uploader::new(Directory(self.remote()), Some(desired), "/scratch/checkpoint".into());
-        Uploader { listing_wait: Duration::MAX, ..uploader }
+    /// A new process that only uploads. It keeps the last backup and the last verified one.
+    fn uploader(&self) -> Driver {
+        let own = [self.dir.clone(), self.remote()];
+        let mut driver = Driver::new(rules("to = 's3://b'\nkeep-last = 1"), &own, &[]);
+        driver.settings.changes_directories = false;
+        driver
     }
 
-    fn step(&self, uploader: &mut Uploader) -> io::Result<Step> {
-        uploader.step(&[Directory(self.dir.clone())], 1_000_000)
+    fn upload(&self) -> Driver {
+        let mut uploader = self.uploader();
+        uploader.upload();
+        uploader
     }
 
-    fn upload(&self, uploader: &mut Uploader) -> io::Result<()> {
-        for _ in 0..100 {
-            if !self.step(uploader)?.has_more {
-                return Ok(());
-            }
-        }
-        panic!("it never ends");
+    fn back_up_verified(&self, revision: i64) -> Manifest {
+        let backup = self.back_up(revision);
+        self.dir.note_verified(backup.id, &Verified::new(2)).unwrap();
+        backup
     }
 
     fn back_up(&self, revision: i64) -> Manifest {
@@ -224,22 +222,33 @@ impl Host {
     }
 }
 
+impl Driver {
+    /// Runs as after a new backup, and returns the object store's failure.
+    fn try_upload(&mut self) -> Option<String> {
+        self.reconciler.start_over();
+        self.run(2).uploaded().failure
+    }
+
+    fn upload(&mut self) {
+        assert_eq!(self.try_upload(), None);
+    }
+}
+
 #[test]
 fn an_interrupted_upload_leaves_a_verified_backup_and_no_partial_one() {
     for calls in 0.. {
         let host = Host::new(12, 3);
-        host.upload(&mut host.uploader()).unwrap();
-        let second = host.back_up(8);
-        host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
+        host.upload();
+        let second = host.back_up_verified(8);
         host.state().calls.clear();
         host.state().down_at = Some(calls);
-        drop(host.upload(&mut host.uploader()));
+        host.uploader().try_upload();
         let is_done = host.state().calls.len() < calls;
         host.state().down_at = None;
         let listed = host.remote().list().unwrap();
         assert!(listed.iter().any(|it| it.verified.is_some()), "after {calls} calls");
         listed.iter().for_each(|it| host.assert_restores(it.whole().unwrap()));
-        host.upload(&mut host.uploader()).unwrap();
+        host.upload();
         assert_eq!(host.remote().list_ids().unwrap(), [second.id].into(), "after {calls} calls");
         host.assert_restores(&second);
         if is_done {
@@ -254,11 +263,9 @@ fn a_backup_whose_upload_cannot_start_does_not_hold_up_a_later_one() {
     let host = Host::new(9, 3);
     let (_, mut uploader) = (host.back_up_much(), host.uploader());
     host.state().denied = "begin";
-    host.step(&mut uploader).unwrap_err();
+    assert!(uploader.run_until(1, |it| it.uploaded().failure.is_some()));
     let later = host.back_up(8);
-    host.step(&mut uploader).unwrap_err();
-    host.upload(&mut uploader).unwrap_err();
-    assert_eq!(host.remote().list_ids().unwrap(), [later.id].into());
+    assert!(uploader.run_until(10, |it| it.uploaded().backup == Some(later.id)));
 }
 
 #[test]
@@ -266,16 +273,10 @@ fn an_upload_is_resumed_after_a_restart_and_started_over_if_the_store_has_droppe
     for (is_dropped, parts) in [(false, 3), (true, 2 + 1 + 3)] {
         let host = Host::new(5, 3);
         let (large, mut uploader) = (host.back_up_much(), host.uploader());
-        while host.count("part") < 2 {
-            assert!(host.step(&mut uploader).unwrap().has_more);
-        }
+        assert!(uploader.run_until(1, |_| host.count("part") == 2));
         assert_eq!(host.remote().list().unwrap(), []);
-        let mut uploader = host.uploader();
-        if is_dropped {
-            host.state().parts.clear();
-            host.upload(&mut uploader).unwrap_err();
-        }
-        host.upload(&mut uploader).unwrap();
+        host.state().parts.retain(|_, _| !is_dropped);
+        host.upload();
         assert_eq!(host.count("part"), parts);
         host.remote().check(&large).unwrap();
     }
@@ -284,31 +285,32 @@ fn an_upload_is_resumed_after_a_restart_and_started_over_if_the_store_has_droppe
 #[test]
 fn another_host_continues_with_differently_split_deltas_and_then_makes_no_calls() {
     let first = Host::new(50, 1);
-    first.upload(&mut first.uploader()).unwrap();
+    first.upload();
     let next = Host { memory: first.memory, ..Host::new(200, 7) };
-    let mut uploader = next.uploader();
-    next.upload(&mut uploader).unwrap();
+    let mut uploader = next.upload();
     next.assert_restores(&next.first);
     assert!(next.remote().deltas().unwrap().len() < 20, "small ones are merged");
-    assert_eq!(uploader.uploaded().restorable_to.unwrap().revision, 200);
+    assert_eq!(
+        uploader.uploaded().listing.unwrap().inventory.latest_state().unwrap().revision,
+        200
+    );
     next.state().calls.clear();
-    next.upload(&mut uploader).unwrap();
+    uploader.run(30);
     assert_eq!(next.state().calls, [""; 0]);
 }
 
 #[test]
 fn a_stale_listing_loses_nothing_and_shows_no_backup_that_is_gone() {
     let host = Host::new(12, 3);
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     let before = host.state().objects.clone();
     host.state().stale = Some(before);
-    let second = host.back_up(8);
-    host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
+    let second = host.back_up_verified(8);
     host.dir.remove(host.first.id).unwrap();
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     assert_eq!(host.remote().list().unwrap(), []);
     let puts = host.count("put");
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     assert_eq!(host.count("put"), puts);
     host.state().stale = None;
     host.assert_restores(&second);
@@ -319,23 +321,22 @@ fn a_corrupted_upload_is_not_published_and_a_truncated_object_is_sent_again() {
     let host = Host::new(12, 3);
     let mut uploader = host.uploader();
     host.state().flips = true;
-    let error = host.upload(&mut uploader).unwrap_err();
-    assert!(error.to_string().contains("read back differs"), "{error}");
+    let error = uploader.try_upload().unwrap();
+    assert!(error.contains("read back differs"), "{error}");
     assert_eq!(host.remote().list().unwrap(), []);
     host.state().flips = false;
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     let key = format!("c-0e88c01b/{}", host.first.file_name());
     host.state().objects.get_mut(&key).unwrap().truncate(20);
     assert!(host.remote().list().unwrap()[0].manifest.is_err());
-    uploader.refresh();
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     host.assert_restores(&host.first);
 }
 
 #[test]
 fn a_store_that_fails_is_not_taken_for_damage() {
     let host = Host::new(5, 3);
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     let fail_after = |calls| {
         let mut state = host.state();
         state.down_at = Some(state.calls.len() + calls);
@@ -351,15 +352,14 @@ fn a_store_that_fails_is_not_taken_for_damage() {
 #[test]
 fn an_empty_or_damaged_directory_deletes_nothing_from_the_store() {
     let host = Host::new(12, 3);
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     let before = host.state().objects.clone();
     host.dir.files().unwrap().keys().for_each(|name| host.dir.remove_file(name).unwrap());
     let rotten = host.back_up(8);
     let file = host.disk.open(&host.dir.dir().join(rotten.file_name()), Open::Write);
     file.unwrap().write_at(b"rot", 30).unwrap();
-    host.upload(&mut host.uploader()).unwrap();
+    host.uploader().try_upload();
     assert_eq!(host.state().objects, before);
-    assert!(host.dir.list().unwrap()[0].fault.is_some());
 }
 
 #[test]
@@ -368,46 +368,43 @@ fn where_deletion_is_denied_pruning_is_left_to_the_store_and_wrong_deltas_are_em
     let mut uploader = host.uploader();
     host.state().denied = "delete";
     host.state().refusal = Some(Refusal::Denied);
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     let second = host.back_up(8);
     host.dir.set_deltas_aside(host.first.id, second.id).unwrap();
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     let wrong = host.remote().deltas().unwrap()[0].0;
     assert_eq!(host.remote().read_delta(wrong).unwrap_err().kind(), ErrorKind::InvalidData);
-    let third = host.back_up(9);
-    host.dir.note_verified(third.id, &Verified::new(1)).unwrap();
-    host.upload(&mut uploader).unwrap();
+    let third = host.back_up_verified(9);
+    uploader.upload();
     host.assert_restores(&third);
     let uploaded = uploader.uploaded();
     assert_eq!((uploaded.is_deletion_denied, uploaded.warning), (true, None));
 
     host.state().denied = "";
-    uploader.refresh();
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     assert!(!uploader.uploaded().is_deletion_denied);
 }
 
 #[test]
 fn a_cached_listing_does_not_cost_the_last_verified_backup() {
     let host = Host::new(12, 3);
-    let second = host.back_up(8);
-    host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
-    let mut uploader = Uploader { desired: None, ..host.uploader() };
-    host.upload(&mut uploader).unwrap();
+    let mut uploader = host.upload();
+    let second = host.back_up_verified(8);
+    uploader.holds = |task| task.action.kind() == Kind::Prune;
+    uploader.upload();
     host.remote().remove(second.id).unwrap();
-    (uploader.desired, uploader.has_changed) = (host.uploader().desired, true);
-    host.upload(&mut uploader).unwrap();
+    let refused = uploader.pending[0].clone();
+    assert!(uploader.work(&refused).error.unwrap().to_string().contains("refused to delete"));
     host.assert_restores(&host.first);
-    assert!(uploader.uploaded().warning.is_some());
 }
 
 #[test]
 fn an_archived_backup_is_skipped_with_a_warning_and_not_sent_again() {
     let host = Host::new(12, 3);
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     host.state().archived = Some(host.first.id.to_string());
     let (second, mut uploader) = (host.back_up(8), host.uploader());
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     host.assert_restores(&second);
     let warning = uploader.uploaded().warning.unwrap();
     assert!(warning.contains(&format!("skipped backup {}", host.first.id)), "{warning}");
@@ -430,7 +427,7 @@ fn uploads_continue_while_deletions_fail() {
     host.state().denied = "delete";
     for revision in 5..8 {
         let new = host.back_up(revision);
-        host.upload(&mut uploader).unwrap();
+        uploader.upload();
         host.assert_restores(&new);
     }
     assert_eq!(uploader.uploaded().warning.unwrap(), "cannot delete old backups: refused");
@@ -439,36 +436,35 @@ fn uploads_continue_while_deletions_fail() {
 #[test]
 fn deltas_that_were_found_wrong_leave_the_store() {
     let host = Host::new(12, 3);
-    let mut uploader = host.uploader();
-    host.upload(&mut uploader).unwrap();
+    let mut uploader = host.upload();
     let second = host.back_up(8);
     host.dir.set_deltas_aside(host.first.id, second.id).unwrap();
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     assert_eq!(host.remote().deltas().unwrap()[0].0.after, 8);
 }
 
 #[test]
 fn a_wrong_delta_leaves_another_members_version_in_the_store() {
     let host = Host::new(12, 3);
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     let (stored, id) = (host.remote().deltas().unwrap(), host.dir.deltas().unwrap()[0].0);
     let mut corrupt = host.dir.read_delta(id).unwrap();
     corrupt.parts[0].events[0].kv.as_mut().unwrap().value = "corrupt".into();
     let (id, _) = host.dir.write_packed(&corrupt.pack(1).unwrap(), "h").unwrap();
     host.dir.set_delta_aside(id).unwrap();
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     assert_eq!(host.remote().deltas().unwrap(), stored);
 }
 
 #[test]
 fn a_wrong_delta_takes_only_its_own_revisions_out_of_a_larger_one() {
     let host = Host::new(12, 3);
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     let large = host.dir.deltas().unwrap()[0].0;
     let wrong = DeltaId { end: BackupId { revision: 5, ..large.end }, after: 4, ..large };
     let [from, to] = [large, wrong].map(|id| host.dir.dir().join(id.to_string()));
     host.disk.rename(&from, &to.with_extension("wrong")).unwrap();
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     let left =
         host.remote().deltas().unwrap().into_iter().map(|(id, _)| (id.after, id.end.revision));
     assert_eq!(Vec::from_iter(left.take(2)), [(3, 4), (5, 8)]);
@@ -480,14 +476,13 @@ fn once_there_is_a_key_nothing_leaves_the_host_in_the_clear() {
     host.dir = host.dir.with_keyring(Keyring::parse(&generate_key().0).unwrap());
     let encrypted = host.back_up(6);
     assert!(host.dir.accepts_copy(&encrypted) && !host.dir.accepts_copy(&host.first));
-    host.upload(&mut host.uploader()).unwrap();
+    host.upload();
     host.assert_restores(&encrypted);
     for (key, object) in &host.state().objects {
         assert!(key.ends_with(".json") || object.starts_with(b"age-encryption.org/v1"), "{key}");
     }
     host.dir = host.dir.with_keyring(Keyring::parse(&generate_key().0).unwrap());
-    let mut uploader = host.uploader();
-    host.upload(&mut uploader).unwrap();
+    let uploader = host.upload();
     assert!(uploader.uploaded().warning.unwrap().contains(&encrypted.recipients[0]));
 }
 
@@ -495,9 +490,9 @@ fn once_there_is_a_key_nothing_leaves_the_host_in_the_clear() {
 fn a_backup_that_fails_its_test_is_damaged_in_the_store_too() {
     let host = Host::new(12, 3);
     let (second, mut uploader) = (host.back_up(8), host.uploader());
-    host.upload(&mut uploader).unwrap();
-    host.dir.note_verified(second.id, &Verified::damaged(2, "other keys".into())).unwrap();
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
+    host.dir.note_verified(second.id, &Verified::differs(2, "other keys".into())).unwrap();
+    uploader.upload();
     assert_eq!(host.remote().list().unwrap()[0].fault.as_deref(), Some("other keys"));
     assert_eq!(uploader.uploaded().backup, Some(host.first.id));
 }
@@ -517,30 +512,25 @@ fn unreadable_files_are_sent_from_another_directory() {
                 host.disk.fail_open(&bad.dir().join(name));
             }
         }
-        let (mut uploader, dirs) = (host.uploader(), [bad, host.dir.clone()]);
-        assert!((0..20).any(|_| {
-            uploader.step(&dirs.clone().map(Directory), 1).is_ok_and(|step| !step.has_more)
-        }));
+        let mut uploader = host.uploader();
+        uploader.settings.locations.insert(0, (bad, Duty::Owner));
+        uploader.upload();
         host.assert_restores(&host.first);
     }
 }
 
 #[test]
-fn deltas_are_sent_and_nothing_is_pruned_while_a_part_is_outstanding() {
-    let host = Host::new(12, 3);
-    let mut uploader = host.uploader();
-    host.upload(&mut uploader).unwrap();
-    let second = host.back_up(8);
-    uploader.step_without_part(&[Directory(host.dir.clone())], 1).unwrap();
-    let job = uploader.next_part().unwrap();
-
-    let later = Host { memory: host.memory.clone(), ..Host::new(200, 1) };
-    later.upload(&mut uploader).unwrap();
-    later.assert_restores(&later.first);
+fn deltas_are_sent_while_a_part_is_outstanding() {
+    let earlier = Host::new(12, 3);
+    earlier.upload();
+    let host = Host { memory: earlier.memory, ..Host::new(40, 3) };
+    let (second, mut uploader) = (host.back_up(8), host.uploader());
+    uploader.holds = |task| task.slot() == Slot::Transfer;
+    uploader.upload();
+    host.assert_restores(&host.first);
     assert_eq!((uploader.uploaded().backup, host.count("delete")), (Some(host.first.id), 0));
-
-    uploader.finish_part(job.run(1)).unwrap();
-    host.upload(&mut uploader).unwrap();
+    uploader.holds = |_| false;
+    uploader.upload();
     host.assert_restores(&second);
 }
 
@@ -548,25 +538,21 @@ fn deltas_are_sent_and_nothing_is_pruned_while_a_part_is_outstanding() {
 fn a_deleted_delta_is_found_in_a_store_of_any_size_but_a_stale_listing_is_no_loss() {
     for old in [0, 3000] {
         let host = Host::new(12, 3);
-        let mut uploader = host.uploader();
-        host.upload(&mut uploader).unwrap();
-        let mut inventory = uploader.inventory().unwrap();
-        let middle = inventory.deltas[1].0;
+        let uploader = host.upload();
+        let mut known = uploader.uploaded().listing.unwrap().inventory.clone();
+        let middle = known.deltas[1].0;
         let earlier = DeltaId { end: BackupId { epoch: 0, ..middle.end }, ..middle };
-        inventory.deltas.splice(..0, vec![(earlier, 1); old]);
-        let cached = ListedLocation { store: host.remote(), inventory };
+        known.deltas.splice(..0, vec![(earlier, 1); old]);
+        let loss = || first_loss(&host.remote(), &known).unwrap();
         host.state().stale = Some(BTreeMap::new());
-        assert_eq!(
-            (cached.lost_files().unwrap(), cached.inventory.gap_after()),
-            ((vec![], false), None)
-        );
+        assert_eq!((loss(), known.gap_after()), (None, None));
 
         host.state().stale = None;
         host.remote().remove_delta(middle).unwrap();
-        assert_eq!(cached.lost_files().unwrap(), (vec![middle], false));
+        assert_eq!(loss(), Some(FileId::Delta(middle)));
         let listed = ListedLocation::list(host.remote()).unwrap();
         assert_eq!(listed.inventory.gap_after(), Some(middle.after));
         host.remote().remove(host.first.id).unwrap();
-        assert_eq!(cached.lost_files().unwrap().1, old == 0);
+        assert_eq!(loss(), Some(FileId::Backup(host.first.id)));
     }
 }

@@ -174,8 +174,9 @@ impl Worker {
         if to.exists()? && self.names.lock().is_none() {
             if self.transfers.lock().is_empty() {
                 // A crash may have left them. The next copy reports one that cannot be removed.
-                [Kind::Backup, Kind::History]
-                    .map(|kind| drop(to.disk.remove_file(&self.working_file(to, kind))));
+                for kind in [Kind::Backup, Kind::History] {
+                    to.disk.remove_file(&self.working_file(to, kind)).unwrap_or_default();
+                }
             }
             // Another host may have written the backup to a shared directory.
             if listed.inventory.latest().is_some() && to.remember().is_ok() {
@@ -294,7 +295,7 @@ impl Worker {
         }
         let listed = planned.backups.iter().rev().map(|it| it.id);
         to.delete_among(listed, deletions, at.verifies, |it| {
-            outcome.changes.push(Change::Deleted(it.file))
+            outcome.changes.push(Change::Deleted(it.file));
         })?;
         match self.names.lock().clone() {
             _ if deletions.iter().all(|it| matches!(it.file, FileId::Delta(_))) => Ok(()),

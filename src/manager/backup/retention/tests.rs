@@ -68,7 +68,7 @@ fn the_loss_of_a_first_delta_does_not_cost_its_base_and_the_later_deltas() {
     let evaluated = |deltas: &[_], rules: &Retention| {
         let mut backups = evaluate_all(vec![backup(1, DAY), backup(5, DAY)], rules, DAY);
         keep_delta_bases(&mut backups, deltas, rules, DAY);
-        let gone = evaluate_deltas(deltas, &backups, rules, false, DAY);
+        let gone = evaluate_deltas(deltas, &backups, rules, None, DAY);
         (matches!(backups[1].1, RetentionVerdict::Keep(_)), gone.len())
     };
     let rules = Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..RULES };
@@ -153,7 +153,8 @@ fn recent_deltas_are_kept_if_a_backup_precedes_them() {
     all.push(backup(95, 95 * HOUR));
     let gone = |rules: &Retention, verifies: bool| {
         let evaluated = evaluate_all(all.clone(), rules, 100 * HOUR);
-        let gone = evaluate_deltas(&deltas, &evaluated, rules, verifies, 100 * HOUR);
+        let gone =
+            evaluate_deltas(&deltas, &evaluated, rules, verifies.then_some(all[2].id), 100 * HOUR);
         gone.into_iter().map(|(id, reason)| (id.after, reason)).collect::<Vec<_>>()
     };
     let old = "older than `keep-deltas`";
@@ -174,7 +175,7 @@ fn recent_deltas_outlast_the_loss_of_their_backup() {
     let (deltas, rules) = ([0, 10, 20].map(delta), RULES);
     let gone = |now| {
         let evaluated = evaluate_all(vec![backup(30, 30 * HOUR)], &rules, now);
-        evaluate_deltas(&deltas, &evaluated, &rules, false, now).len()
+        evaluate_deltas(&deltas, &evaluated, &rules, None, now).len()
     };
     assert_eq!([gone(30 * HOUR), gone(53 * HOUR), gone(54 * HOUR)], [0, 0, 3]);
 }
@@ -190,7 +191,7 @@ fn every_state_within_keep_deltas_stays_restorable_and_older_ones_expire() {
         deltas.push(delta(hour - 10));
         let mut evaluated = evaluate_all(backups, &rules, now);
         keep_delta_bases(&mut evaluated, &deltas, &rules, now);
-        let gone = evaluate_deltas(&deltas, &evaluated, &rules, false, now);
+        let gone = evaluate_deltas(&deltas, &evaluated, &rules, None, now);
         deltas.retain(|(id, _)| gone.iter().all(|it| it.0 != *id));
         evaluated.retain(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
         backups = evaluated.into_iter().map(|it| it.0).collect();
@@ -267,7 +268,7 @@ proptest! {
             let end = BackupId { epoch: 1, revision: after + 1, at_s: now / 2 };
             (DeltaId { end, after, is_encrypted: false }, 9)
         }).collect();
-        let gone: Vec<_> = evaluate_deltas(&deltas, &evaluated,&rules, true, now).into_iter().map(|(id, _)| id).collect();
+        let gone: Vec<_> = evaluate_deltas(&deltas, &evaluated,&rules, evaluated.iter().map(|it| it.0).find(|it| it.is_verified).map(|it| it.id), now).into_iter().map(|(id, _)| id).collect();
         let left: Vec<_> = deltas.iter().map(|(id, _)| *id).filter(|id| !gone.contains(id)).collect();
         let last = verified.or_else(|| newest(&|_| true)).expect("one at least");
         prop_assert_eq!(restorable_to(last, &left).revision, 60);

@@ -124,7 +124,7 @@ mod tests {
     use disk::sim::SimDisk;
 
     use super::*;
-    use crate::{Catalog, ListedLocation, Refill, fixture, free_space::free_space};
+    use crate::{fixture, free_space::free_space, reconcile::driver::Driver};
 
     #[test]
     fn no_write_recreates_a_directory_that_has_disappeared() {
@@ -133,15 +133,12 @@ mod tests {
             fixture::recorded(&disk, &fixture::history(&vec![vec![(1, 0, false)]; 5]), 2, 2);
         let (to, away, state) = (Path::new("/mnt/b"), Path::new("/away"), Path::new("/scratch"));
         let open = || Store::new(Arc::new(disk.clone()), to, "c", "0e88c01b").registered_in(state);
-        let catalog = Catalog::new(vec![ListedLocation::list(other.clone()).unwrap()]);
-        let text = "[cluster]\nname = 'c'\n[backup]\nto = '/b'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n";
-        let rules = &spec::parse("/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
         let refill = |store: &Store| {
-            let (target, catalog) = (&crate::Directory(store.clone()).listed().unwrap(), &catalog);
-            Refill { target, catalog, rules, recorded: None, floor: 0, host: "h", now_s: 9 }.run()
+            Driver::refill(store, std::slice::from_ref(&other), 0).run(1);
+            Vec::from_iter(store.list_ids().unwrap_or_default())
         };
         let refuses_all = |store: &Store| {
-            assert_eq!(refill(store).backups, []);
+            assert_eq!(refill(store), []);
             let delta = other.load_delta(other.deltas().unwrap()[0].0).unwrap();
             let results = [
                 store.put("/scratch/base".as_ref(), manifest.clone(), "h").map(drop),
@@ -154,16 +151,14 @@ mod tests {
             assert!(!disk.exists(to).unwrap());
         };
         let first = open();
-        assert_eq!(refill(&first).backups, [manifest.id], "the first use creates it");
+        assert_eq!(refill(&first), [manifest.id], "the first use creates it");
         disk.rename(to, away).unwrap();
         refuses_all(&first);
-        assert!(!has_vanished(&disk, state, to));
-        first.remember().unwrap();
         assert!(has_vanished(&disk, state, to));
         refuses_all(&open());
         // The remedy that the error names.
         disk.create_dir_all(first.dir()).unwrap();
-        assert_eq!(refill(&open()).backups, [manifest.id]);
+        assert_eq!(refill(&open()), [manifest.id]);
         assert!(!has_vanished(&disk, state, to));
     }
 }

@@ -8,14 +8,10 @@ use std::{
 use disk::{Open, sim::SimDisk};
 use sha2::{Digest, Sha256};
 
-use super::{
-    names::{MANIFEST, PART},
-    snapshots::LEFT_OVER_S,
-    *,
-};
+use super::*;
 use crate::{
-    BackupId, Content, Manifest, SnapshotFacts, Verified, generate_key, manifest::SCHEMA,
-    read_snapshot,
+    BackupId, Content, Manifest, SnapshotFacts, Verified, deletion::LEFT_OVER_S, generate_key,
+    manifest::SCHEMA, read_snapshot,
 };
 
 const SNAPSHOT: &str = "/scratch/snapshot.db";
@@ -176,7 +172,8 @@ fn an_interrupted_backup_is_complete_or_absent() {
         let next = store.put(SNAPSHOT.as_ref(), draft(7, taken.clone()), "h1").unwrap();
         store.put(SNAPSHOT.as_ref(), draft(7 + 2 * LEFT_OVER_S, taken), "h1").unwrap();
         store.clear().unwrap();
-        let ids: BTreeSet<_> = store.list().unwrap().into_iter().map(|it| it.id).collect();
+        let ids: std::collections::BTreeSet<_> =
+            store.list().unwrap().into_iter().map(|it| it.id).collect();
         assert!(ids.contains(&next.id));
         let of_none =
             store.names().unwrap().into_keys().find(|name| {

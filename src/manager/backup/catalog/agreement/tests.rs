@@ -8,9 +8,10 @@ use disk::{Disk as _, RealDisk, sim::SimDisk};
 use wire::mvccpb::Event;
 
 use crate::{
-    Activity, BackupId, Catalog, Chain, History, KeyQuery, ListedLocation, LogTail, Manifest,
-    Recording, Refill, ReplayError, Scratch, Store, Window,
+    Activity, Catalog, Chain, History, KeyQuery, ListedLocation, LogTail, Manifest, Recording,
+    ReplayError, Scratch, Store, Window,
     fixture::{backup, history, snapshot},
+    reconcile::driver::Driver,
 };
 
 const ODD: i64 = 13;
@@ -66,26 +67,19 @@ impl Hosts {
         self.stores[host].dir().join(id.to_string())
     }
 
-    fn refill<T>(&self, host: usize, work: impl FnOnce(&Refill<'_>) -> T) -> T {
-        let text = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\nto = '/b'\nkeep-last = 9\n";
-        let rules = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap();
-        work(&Refill {
-            target: &crate::Directory(self.stores[host].clone()).listed().unwrap(),
-            catalog: &self.catalog(),
-            rules: &rules,
-            recorded: Some(BackupId { epoch: 1, revision: LAST, at_s: 0 }),
-            floor: 0,
-            host: "h",
-            now_s: 0,
-        })
+    fn refill(&self, host: usize) -> Driver {
+        let mut others = self.stores.clone();
+        Driver::refill(&others.remove(host), &others, LAST)
     }
 
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "a method path fixes the lifetime"
-    )]
-    fn run_refill(&self, host: usize) -> crate::Refilled {
-        self.refill(host, |refill| refill.run())
+    /// Tests a host's deltas with a correct backup of the last revision. Returns the events.
+    fn test(&self, host: usize) -> String {
+        let store = &self.stores[host];
+        let id = backup(&self.disk, store, &writes(None), LAST).id;
+        store.note_verified(id, &crate::Verified::new(1)).unwrap();
+        let mut driver = self.refill(host);
+        driver.reconciler.suspect(id);
+        driver.run(4).events()
     }
 
     fn reach_alone(&self, host: usize) -> i64 {
@@ -177,11 +171,11 @@ fn a_damaged_undecryptable_or_removed_copy_is_no_conflict() {
 fn a_refill_skips_disputed_revisions_until_the_wrong_file_is_moved_away() {
     let hosts = Hosts::new(&[(19, None), (4, Some(ODD)), (3, None)]);
     hosts.disk.remove_file(&hosts.delta_with(0, ODD)).unwrap();
-    assert_eq!(hosts.run_refill(0).errors.len(), 1);
+    assert!(hosts.refill(0).run(1).reconciler.dispute().is_some());
     assert_eq!(hosts.reach_alone(0), ODD - 1);
     hosts.disk.rename(&hosts.delta_with(1, ODD), "/scratch/moved".as_ref()).unwrap();
     for host in [0, 1] {
-        assert_eq!(hosts.run_refill(host).errors, [""; 0]);
+        assert_eq!(hosts.refill(host).run(1).reconciler.warnings(), [""; 0]);
         assert_eq!(hosts.reach_alone(host), LAST);
     }
     assert_eq!(hosts.conflict(), None);
@@ -190,12 +184,10 @@ fn a_refill_skips_disputed_revisions_until_the_wrong_file_is_moved_away() {
 #[test]
 fn a_later_backup_decides_even_if_most_hosts_are_wrong() {
     let hosts = Hosts::new(&[(4, Some(ODD)), (5, Some(ODD)), (3, None)]);
-    let trusted = backup(&hosts.disk, &hosts.stores[2], &writes(None), LAST);
-    for (host, count) in [(2, 0), (0, 1), (1, 1), (0, 0)] {
+    for (host, is_wrong) in [(2, false), (0, true), (1, true), (0, false)] {
         let file = hosts.delta_with(host, ODD);
-        let replaced = hosts.refill(host, |it| it.replace_contradicted(&trusted, &scratch()));
-        assert_eq!(replaced.unwrap().set_aside.len(), count);
-        assert!(count == 0 || hosts.disk.exists(&file.with_extension("wrong")).unwrap());
+        assert_eq!(hosts.test(host).contains("contradicts"), is_wrong);
+        assert!(!is_wrong || hosts.disk.exists(&file.with_extension("wrong")).unwrap());
         assert_eq!(hosts.reach_alone(host), LAST);
     }
     assert_eq!(hosts.conflict(), None);
@@ -204,9 +196,6 @@ fn a_later_backup_decides_even_if_most_hosts_are_wrong() {
 #[test]
 fn a_contradicted_delta_is_not_replaced_by_another_wrong_one() {
     let hosts = Hosts::new(&[(1, Some(ODD)), (5, Some(ODD))]);
-    let trusted = backup(&hosts.disk, &hosts.stores[0], &writes(None), LAST);
-    let replaced = hosts.refill(0, |it| it.replace_contradicted(&trusted, &scratch())).unwrap();
-    assert_eq!((replaced.set_aside.len(), replaced.refilled.len()), (1, 0));
-    drop(hosts.run_refill(0));
+    assert!(hosts.test(0).ends_with("copied from other sources: 0"));
     assert_eq!(hosts.reach_alone(0), ODD - 1);
 }

@@ -27,10 +27,10 @@ fn an_upload_that_is_interrupted_at_any_call_finishes_without_an_overwrite() {
     for calls in 0.. {
         let host = Host::new(12, 3);
         *host.state() = State { is_write_once: true, down_at: Some(calls), ..State::default() };
-        drop(host.upload(&mut host.uploader()));
+        host.uploader().try_upload();
         let is_done = host.state().calls.len() < calls;
         host.state().down_at = None;
-        host.upload(&mut host.uploader()).unwrap();
+        host.upload();
         host.assert_restores(&host.first);
         if is_done {
             return;
@@ -48,7 +48,7 @@ fn the_unfinished_upload_of_another_host_is_published_only_if_it_has_the_same_sn
         let key = host.remote().bucket().unwrap().key(&backup.file_name());
         host.state().objects.insert(key, keyring.encrypt_bytes(&plain).unwrap().into());
         host.state().is_write_once = true;
-        assert_eq!(host.upload(&mut host.uploader()).is_ok(), is_same);
+        assert_eq!(host.uploader().try_upload().is_none(), is_same);
         let found = host.remote().find(backup.id).unwrap();
         let is_intact = found.map(|it| host.remote().check(it.whole().unwrap()).is_ok());
         assert_eq!(is_intact, is_same.then_some(true));
@@ -59,13 +59,12 @@ fn the_unfinished_upload_of_another_host_is_published_only_if_it_has_the_same_sn
 fn a_wrong_delta_that_cannot_be_removed_does_not_stop_uploads() {
     let host = Host::new(12, 3);
     host.state().is_write_once = true;
-    let mut uploader = host.uploader();
-    host.upload(&mut uploader).unwrap();
+    let mut uploader = host.upload();
     let name = host.remote().deltas().unwrap()[0].0.to_string();
     let file = host.dir.dir().join(&name);
     host.disk.rename(&file, &file.with_extension("wrong")).unwrap();
     let next = host.back_up(8);
-    host.upload(&mut uploader).unwrap();
+    uploader.upload();
     assert_eq!(uploader.uploaded().backup, Some(next.id));
     assert!(uploader.uploaded().warning.unwrap().contains(&name));
 }

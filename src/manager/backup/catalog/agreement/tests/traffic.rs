@@ -34,8 +34,8 @@ impl RemoteFiles for Agent {
         self.store.files()
     }
 
-    fn read(&self, name: &str, offset: u64) -> io::Result<Bytes> {
-        let (content, mut sent) = (self.store.read_chunk(name, offset)?, self.sent.lock());
+    fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Bytes> {
+        let (content, mut sent) = (self.store.read_chunk(name, offset, length)?, self.sent.lock());
         sent.push(name.to_owned());
         if let Some(overlap) = &self.overlap {
             overlap.notify_all();
