@@ -71,7 +71,8 @@ impl Driver {
 
     /// Refills `own` from the other hosts' directories, and keeps everything.
     pub(crate) fn refill(own: &Store, others: &[Store], recorded: i64) -> Self {
-        let mut driver = Self::new(rules("to = '/b'\nkeep-last = 9"), &[own.clone()], others);
+        let mut driver =
+            Self::new(rules("to = '/b'\nkeep-last = 9"), std::slice::from_ref(own), others);
         driver.settings.recorded =
             Some((crate::BackupId { epoch: 1, revision: recorded, at_s: 0 }, 0));
         driver.start_ms = 10_000;
@@ -141,6 +142,7 @@ impl Driver {
             Action::Measure(volume) => return measure(store, volume).into(),
             _ => {}
         }
+        #[expect(clippy::disallowed_methods, reason = "only large directories use this time")]
         let surroundings = Surroundings {
             now: Instant::now(),
             wall_ms: self.wall_ms(),
