@@ -10,7 +10,9 @@ use super::{
     settings::{Saved, Uploaded},
     task::{Action, Kind},
 };
-use crate::{budget::Budget, id::BackupId, inventory::ListedLocation, store::Backup};
+use crate::{
+    budget::Budget, id::BackupId, inventory::ListedLocation, loss::some_of, store::Backup,
+};
 
 /// This many timeouts of a backup's upload are only a warning, because the link may just be slow.
 const TIMEOUTS_TOLERATED: u32 = 2;
@@ -180,11 +182,13 @@ impl Reconciler {
             .or_else(|| self.unreadable_sources());
         let ListedLocation { store, inventory } = &*location.listed;
         let unpruned = failure_of(Kind::Prune).filter(|_| !location.is_deletion_denied);
+        let wrong = location.doubtful.get(&Kind::Withdraw).map(|it| it.action.deletes());
         let warnings = [
             stalled.map(|it| format!("the upload of a backup has stalled and is being retried: {}", it.text)),
             store.keyring().missing_key(inventory.backups.iter().filter_map(Backup::whole)),
             locked.map(|it| format!(
-                "cannot remove a delta that failed verification: {}. Do not restore a state between that delta and the next backup from this store",
+                "cannot remove {}, which failed verification: {}. Do not restore a state between that delta and the next backup from this store",
+                some_of(&wrong.unwrap_or_default()),
                 it.text
             )),
             unpruned.map(|it| format!("cannot delete old backups: {}", it.text)),
