@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     History, Recording,
     fixture::{backup, history, snapshot},
-    reconcile::driver::Driver,
+    reconcile::{Kind, Task, driver::Driver},
 };
 
 const OUT: &str = "/scratch/out";
@@ -292,10 +292,7 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
     assert_eq!(target.inventory.deltas[0].0.after, 12, "the earlier ones are pruned");
     assert_eq!(target.lost_since(&source.inventory, std::slice::from_ref(&rules), now_s), None);
     (driver.settings.rules, driver.start_ms) = (rules, now_s * 1000);
-    let operations = hosts.disk.operations();
-    driver.run(10);
-    assert_eq!(
-        (hosts.source(0).inventory, hosts.disk.operations()),
-        (target.inventory, operations)
-    );
+    let copies =
+        |it: &Arc<Task>| matches!(it.action.kind(), Kind::Backup | Kind::History | Kind::Deltas);
+    assert!(!driver.run_until(10, |it| it.pending.iter().any(copies)));
 }

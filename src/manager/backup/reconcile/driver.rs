@@ -46,7 +46,7 @@ pub(crate) struct Driver {
     pub(crate) start_ms: u64,
     /// Selects the tasks that hang.
     pub(super) holds: fn(&Task) -> bool,
-    pub(super) pending: Vec<Arc<Task>>,
+    pub(crate) pending: Vec<Arc<Task>>,
     /// The directory of each other host.
     others: Vec<Store>,
     workers: BTreeMap<PathBuf, Worker>,
@@ -98,7 +98,7 @@ impl Driver {
     }
 
     /// Runs one task at a time. Returns whether `is_done` came to hold within this time.
-    pub(super) fn run_until(&mut self, seconds: u64, is_done: impl Fn(&Self) -> bool) -> bool {
+    pub(crate) fn run_until(&mut self, seconds: u64, is_done: impl Fn(&Self) -> bool) -> bool {
         let (end, mut ended) = (self.now + Duration::from_secs(seconds), None);
         let mut polls = true;
         for _ in 0..5000 {
