@@ -237,7 +237,9 @@ fn keep_delta_bases(
         if *verdict == RetentionVerdict::Delete(NO_RULE) && (begins || is_cut_off) {
             *verdict = RetentionVerdict::Keep(vec!["base for recent deltas"]);
         }
-        if matches!(verdict, RetentionVerdict::Keep(_)) && !is_expired {
+        // `max-age` would delete it while the deltas after its successors are still recent.
+        let ends_early = candidate.id.at_s < allowed + rules.deltas.as_secs() && allowed > 0;
+        if matches!(verdict, RetentionVerdict::Keep(_)) && !is_expired && !ends_early {
             reached = reached.max(next);
         }
     }
