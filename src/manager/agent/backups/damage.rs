@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use backup::{Catalog, Directory, FileId, ListedDirectory, ListedLocation, ScrubReport};
+use backup::{Catalog, Depth, Directory, FileId, ListedDirectory, ListedLocation, ScrubReport};
 use control::Entry;
 use wire::agentpb::{CheckBackupsRequest, Suspects};
 
@@ -101,7 +101,7 @@ pub(super) async fn examine(
         errors.extend(failed.iter().map(|why| format!("{}: {why}", dirs.location(&store))));
     }
     // Every host does this, because any of them may hold the cached listing of a store.
-    cluster.backups.files.request(Request::Relist);
+    cluster.backups.files.request(Request::Relist(Depth::All));
     let suspects = Some(Suspects { in_directories, in_stores: Vec::new() });
     let request = CheckBackupsRequest { id: String::new(), suspects };
     let hosts = if asks_others { catalog::other_hosts(cluster) } else { Vec::new() };

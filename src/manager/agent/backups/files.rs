@@ -248,7 +248,7 @@ impl Driver {
         for request in self.cluster.backups.files.take_requests() {
             match request {
                 Request::Poll => reconciler.poll_directories(),
-                Request::Relist => reconciler.relist(Depth::All),
+                Request::Relist(depth) => reconciler.relist(depth),
                 Request::Suspect(state) => reconciler.suspect(state),
                 Request::Repair(sender) => {
                     reconciler.start_over();

@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
-use backup::{Directory, FileId, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, is_unusable_kit};
+use backup::{
+    Depth, Directory, FileId, KIT_VERSION, KITS_KEPT, Keyring, RebuildKit, is_unusable_kit,
+};
 use control::ControlState;
 use disk::Disk;
 use host::KitReport;
@@ -251,7 +253,10 @@ async fn find_loss(cluster: &AgentContext, url: &StoreUrl) -> Result<Option<Stri
     let gap = known.inventory.gap_after();
     let lost =
         remote::blocking(move || Ok(backup::first_loss(&known.store, &known.inventory)?)).await?;
-    let after = match lost.inspect(|_| cluster.backups.files.request(Request::Relist)) {
+    // The reconciler repairs that, and reports any loss of older history.
+    let depth = if lost.is_some() { Depth::Latest } else { Depth::Names };
+    cluster.backups.files.request(Request::Relist(depth));
+    let after = match lost {
         Some(FileId::Backup(_)) => {
             return Ok(Some("its latest backup is missing or damaged".to_owned()));
         }

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use backup::{Directory, Evaluated, FileId};
+use backup::{Depth, Directory, Evaluated, FileId};
 use spec::BackupSpec;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -92,7 +92,7 @@ pub(crate) async fn prune_on_request(
     let (shared, (sender, own)) = (cluster.clone(), oneshot::channel());
     host::spawn(async move {
         let report = Box::pin(prune_here(&shared)).await;
-        shared.backups.files.request(Request::Relist);
+        shared.backups.files.request(Request::Relist(Depth::Names));
         drop(sender.send(report));
     });
     let (own, others) = tokio::join!(own, others);

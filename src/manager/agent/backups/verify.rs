@@ -8,7 +8,8 @@ use std::{
 };
 
 use backup::{
-    BackupId, Content, Directory, History, Manifest, Store, V2Facts, Verified, require_free_space,
+    BackupId, Content, Depth, Directory, History, Manifest, Store, V2Facts, Verified,
+    require_free_space,
 };
 use base::{Revision, VerificationLevel};
 use control::BackupEntry;
@@ -125,7 +126,7 @@ pub(super) async fn verify(
         }
     }
     if !damage.is_empty() {
-        cluster.backups.files.request(Request::Relist);
+        cluster.backups.files.request(Request::Relist(Depth::All));
         return Err(
             recorded_failure(cluster, Some(id), damaged(id, damage, has_intact).into()).await
         );

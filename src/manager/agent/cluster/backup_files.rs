@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use backup::{BackupId, ListedLocation, budget::Budget};
+use backup::{BackupId, Depth, ListedLocation, budget::Budget};
 use host::{HostFacts, UploadReport, problem::Problem};
 use parking_lot::Mutex;
 use spec::StoreUrl;
@@ -56,7 +56,7 @@ pub(crate) enum Request {
     /// A directory has new files.
     Poll,
     /// Files were deleted or found damaged, in any location.
-    Relist,
+    Relist(Depth),
     /// The deltas up to this state may come from an outvoted member.
     Suspect(BackupId),
     /// Repairs the directories now, and answers when they have all that they can get.
