@@ -11,7 +11,7 @@ use wire::{
 };
 
 use crate::{
-    BackupId, Content, Manifest, Recording, Store,
+    BackupId, Content, Manifest, Recording, SnapshotFacts, Store,
     delta::{revision_of, row_of},
     read_snapshot,
     snapshot::append_digest,
@@ -96,25 +96,38 @@ pub(crate) fn backup(
 ) -> Manifest {
     snapshot(disk, history, revision, "/scratch/base".as_ref());
     let (facts, snapshot) = read_snapshot(disk, "/scratch/base".as_ref()).unwrap();
-    let draft = Manifest {
+    let id = BackupId { epoch: 1, revision: facts.revision, at_s: 1 };
+    store.put("/scratch/base".as_ref(), Manifest { facts, snapshot, ..draft(id) }, "h1").unwrap()
+}
+
+/// The manifest of a confirmed backup without content.
+pub(crate) fn draft(id: BackupId) -> Manifest {
+    Manifest {
         schema: 1,
-        id: BackupId { epoch: 1, revision: facts.revision, at_s: 1 },
+        id,
         cluster: "c".to_owned(),
         uuid: "0e88c01b-0ee3".to_owned(),
         node: "n1".to_owned(),
-        facts,
+        facts: SnapshotFacts {
+            revision: id.revision,
+            rows: 0,
+            leases: 0,
+            puts: Some(0),
+            auth_revision: 0,
+            auth_enabled: None,
+            v2: None,
+        },
         keys: None,
         hash: None,
         confirmed_by: Some(vec!["n2".to_owned()]),
-        snapshot,
+        snapshot: Content::default(),
         stored: Content::default(),
         build: String::new(),
         manual: false,
         pinned: false,
         unmanaged: None,
         recipients: Vec::new(),
-    };
-    store.put("/scratch/base".as_ref(), draft, "h1").unwrap()
+    }
 }
 
 /// Creates a store with a backup at revision `base` and deltas of all later revisions, each of

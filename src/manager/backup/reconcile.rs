@@ -19,6 +19,8 @@ mod report;
 mod results;
 mod scrub;
 mod settings;
+#[cfg(test)]
+mod simulation;
 mod space;
 mod task;
 #[cfg(test)]

@@ -46,7 +46,7 @@ struct State {
 }
 
 #[derive(Debug, Default)]
-struct Memory(Mutex<State>);
+pub(super) struct Memory(Mutex<State>);
 
 impl Memory {
     fn call(&self, name: &'static str) -> io::Result<MutexGuard<'_, State>> {
