@@ -219,7 +219,7 @@ fn note_finding(
 ) {
     match &task.action {
         Action::Probe => location.probed = (!has_failed).then_some(context.now),
-        Action::Check(files) => {
+        Action::Check(files) if !has_failed => {
             location.unchecked.retain(|it| !files.contains(it));
             location.unreadable.retain(|it, _| !files.contains(it));
         }
