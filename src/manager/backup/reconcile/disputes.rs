@@ -148,9 +148,10 @@ impl Disputes {
         }
         places.hosts.first()?;
         let backups = places.directories().flat_map(|it| &it.listed.inventory.backups);
-        let base = backups
-            .filter(|it| it.id.epoch == epoch && it.is_trusted(context.settings.rules.verify));
-        let base = base.map(|it| it.id.revision).max()?;
+        let backups = backups.filter(|it| it.id.epoch == epoch);
+        let trusted = backups.clone().filter(|it| it.is_trusted(context.settings.rules.verify));
+        let base =
+            trusted.map(|it| it.id).max().or_else(|| backups.map(|it| it.id).min())?.revision;
         let mut stores =
             places.own.iter().filter(|it| it.is_store() && it.is_kept() && it.listing().is_some());
         if stores.any(|it| self.taken_over.get(it.listed.store.dir()) != Some(&it.since)) {

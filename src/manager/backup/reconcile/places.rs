@@ -109,7 +109,7 @@ impl Places {
         self.own.iter_mut().find(|it| it.listed.store.dir() == dir)
     }
 
-    pub(super) fn directories(&self) -> impl Iterator<Item = &Location> {
+    pub(super) fn directories(&self) -> impl Iterator<Item = &Location> + Clone {
         self.own.iter().filter(|it| it.is_directory())
     }
 
