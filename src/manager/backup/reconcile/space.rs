@@ -127,7 +127,11 @@ impl Space {
             .own
             .iter()
             .filter(|it| volume.directories.iter().any(|dir| dir == it.listed.store.dir()));
-        let waits = own.any(|it| it.work.runs(Kind::Relieve) || !it.listings.is_fresh());
+        let waits = own.any(|it| {
+            let is_in_doubt =
+                it.doubtful.contains_key(&Kind::Relieve) && it.work.has_failed(Kind::List);
+            is_in_doubt || it.work.runs(Kind::Relieve) || !it.listings.is_fresh()
+        });
         let first = volume.directories.first().filter(|_| !waits);
         Vec::from_iter(first.map(|dir| (dir.clone(), Action::Measure(volume.clone()))))
     }
