@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::{
-    files::{Truth, restorable, whole},
+    files::{Files, Truth, restorable, whole},
     world::{SECOND, World},
 };
 use crate::{Deletion, FileId, Inventory, Reason, reconcile::Duty};
+
+/// A new process compares only the deltas after its latest trusted backup, so it may miss a wrong one.
+pub(super) const UNCOMPARED: &str = "restart before a wrong delta is found";
 
 /// Whether a text has "revisions A to B" with all of these.
 fn names_revisions(text: &str, first: i64, last: i64) -> bool {
@@ -70,7 +73,7 @@ impl World {
         self.reached.insert("loss reported");
         assert!(self.places.iter().any(|it| it.disturbed.is_some()), "a loss without a fault");
         let reachable = self.places.iter().filter(|it| it.down_until + 120 * SECOND < self.now);
-        let left = restorable(&Vec::from_iter(reachable.map(super::files::Files::readable)));
+        let left = restorable(&Vec::from_iter(reachable.map(Files::readable)));
         let is_lost =
             loss.revisions.iter().flat_map(|it| it.first..=it.last).any(|it| !left.contains(&it));
         assert!(is_lost || self.trouble > 0, "a loss although a copy remains");
@@ -111,7 +114,7 @@ impl World {
         }
     }
 
-    /// Each directory restores the latest state from the latest backup.
+    /// Each of these locations restores the latest state from the latest backup.
     pub(super) fn check_latest(&self, places: std::ops::Range<usize>) {
         let latest = self.latest.as_ref().unwrap().id;
         for (at, files) in places.map(|at| (at, &self.places[at])) {
@@ -127,7 +130,7 @@ impl World {
 
     pub(super) fn check_converged(&self) {
         self.check_latest(0..self.places.len());
-        let all = Vec::from_iter(self.places.iter().map(super::files::Files::readable));
+        let all = Vec::from_iter(self.places.iter().map(Files::readable));
         let ids = BTreeSet::from_iter(all.iter().flat_map(whole).map(|it| it.id));
         let recent = self.recent(&restorable(&all));
         for (at, files) in self.places.iter().enumerate() {
@@ -147,7 +150,9 @@ impl World {
         let copies = self.places.iter().flat_map(|it| it.deltas_with(self.odd.unwrap_or(0)));
         let truths = Vec::from_iter(copies.map(|it| it.2));
         assert!(
-            !truths.contains(&Truth::Wrong) || !truths.contains(&Truth::Intact),
+            self.reached.contains(UNCOMPARED)
+                || !truths.contains(&Truth::Wrong)
+                || !truths.contains(&Truth::Intact),
             "deltas disagree"
         );
         let left = restorable(&all);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{
     files::{Truth, delta, state, whole},
+    oracle::UNCOMPARED,
     worker::{BACKUP_BYTES, BUDGET},
     world::{SECOND, World},
 };
@@ -181,6 +182,9 @@ impl World {
 
     fn restart(&mut self, index: usize) {
         self.note(format_args!("h{index} restarts"));
+        let is_found = self.hosts.iter().any(|it| it.stored.suspect.is_some())
+            || self.reached.contains("wrong delta set aside");
+        self.reached.extend(self.odd.filter(|_| !is_found).map(|_| UNCOMPARED));
         self.queue.retain(|_, (host, _)| *host != index);
         let host = &mut self.hosts[index];
         self.reached
@@ -218,6 +222,8 @@ impl World {
     fn end(&mut self) {
         self.note("the faults end");
         self.trouble = 0;
+        // The base of revisions that a recorder still holds back may be pruned.
+        self.write(1, 100);
         for files in &mut self.places {
             (files.capacity, files.down_until) = (1 << 40, files.down_until.min(self.now));
         }
@@ -243,9 +249,9 @@ impl World {
             return;
         }
         self.note("the last delta disappears everywhere");
+        let last = self.revision();
         for files in &mut self.places {
-            let last = files.listed.deltas.last().unwrap().0;
-            files.apply(Change::Deleted(FileId::Delta(last)));
+            files.listed.deltas.retain(|(id, _)| id.end.revision < last);
             files.disturbed = Some(self.now);
         }
         self.advance(45 * SECOND);

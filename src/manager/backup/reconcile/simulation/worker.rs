@@ -79,16 +79,7 @@ impl World {
         match &task.action {
             Action::List(_) => return Ok(self.list(at, &task.at.inventory)),
             Action::Probe => {}
-            Action::Measure(_) => {
-                let (store, free) = (self.places[at].store.clone(), self.places[at].free());
-                let listings = vec![ListedLocation { store, inventory: self.inventory(at) }];
-                return Ok(Finding::Measured(Measurement {
-                    listings,
-                    budget: BUDGET,
-                    free,
-                    written: 0,
-                }));
-            }
+            Action::Measure(_) => return Ok(self.measure(at)),
             Action::Check(files) => {
                 let damage =
                     Vec::from_iter(files.iter().filter_map(|it| self.places[at].scrub(*it)));
@@ -147,6 +138,12 @@ impl World {
             }
         }
         Ok(Finding::Nothing)
+    }
+
+    fn measure(&self, at: usize) -> Finding {
+        let (store, free) = (self.places[at].store.clone(), self.places[at].free());
+        let listings = vec![ListedLocation { store, inventory: self.inventory(at) }];
+        Finding::Measured(Measurement { listings, budget: BUDGET, free, written: 0 })
     }
 
     fn sources(&self, task: &Task) -> Vec<usize> {
