@@ -201,6 +201,10 @@ impl Location {
                 Depth::All => (Depth::Names, now + HOURLY, now + ALL_EVERY),
             };
         }
+        // A file that changes while it is being read needs another check.
+        if matches!(action, Action::Check(_)) {
+            self.unchecked.clear();
+        }
         if let Action::Copy { transfer, .. } = &action {
             self.memory
                 .sending

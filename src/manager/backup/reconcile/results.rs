@@ -219,10 +219,8 @@ fn note_finding(
 ) {
     match &task.action {
         Action::Probe => location.probed = (!has_failed).then_some(context.now),
-        Action::Check(files) if !has_failed => {
-            location.unchecked.retain(|it| !files.contains(it));
-            location.unreadable.retain(|it, _| !files.contains(it));
-        }
+        Action::Check(files) if has_failed => location.unchecked.extend(files),
+        Action::Check(files) => location.unreadable.retain(|it, _| !files.contains(it)),
         Action::Copy { transfer, step } => {
             location.memory.sending.remove(&transfer.kind);
             location.upload_progress = None;
@@ -247,7 +245,8 @@ fn note_finding(
             location.listing_warning.clone_from(warning);
             location.unreadable.retain(|file, _| stamps.contains_key(file));
             if context.settings.changes_directories && !location.is_store() {
-                let due = location.scrub.due(stamps, context.now, location.unchecked.is_empty());
+                let is_idle = location.unchecked.is_empty() && !location.work.runs(Kind::Check);
+                let due = location.scrub.due(stamps, context.now, is_idle);
                 location
                     .unchecked
                     .extend(due.into_iter().chain(location.unreadable.keys().copied().take(1)));
