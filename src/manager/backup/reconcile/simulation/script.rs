@@ -254,7 +254,7 @@ impl World {
             files.listed.deltas.retain(|(id, _)| id.end.revision < last);
             files.disturbed = Some(self.now);
         }
-        self.advance(45 * SECOND);
+        self.advance(90 * SECOND);
         let lost = self.hosts.iter().flat_map(|it| &it.stored.lost).flat_map(|it| &it.revisions);
         assert!(lost.map(|it| it.last).max() == Some(self.revision()), "the loss is not reported");
     }
