@@ -37,6 +37,8 @@ pub(super) struct Disputes {
     asked: Option<Duration>,
     /// By object store, the start of the turn as uploader in which its deltas were compared.
     taken_over: BTreeMap<PathBuf, Duration>,
+    /// The revision from which they are compared. A backup during the first listing does not move it.
+    takeover_base: Option<i64>,
     /// By location, the backup with which its deltas were last tested.
     tested: BTreeMap<PathBuf, BackupId>,
     /// When the suspect deltas are compared again, and the pause before that.
@@ -135,7 +137,7 @@ impl Disputes {
     }
 
     fn comparison(
-        &self,
+        &mut self,
         places: &Places,
         interval: Duration,
         context: &Context,
@@ -152,9 +154,11 @@ impl Disputes {
         let trusted = backups.clone().filter(|it| it.is_trusted(context.settings.rules.verify));
         let base =
             trusted.map(|it| it.id).max().or_else(|| backups.map(|it| it.id).min())?.revision;
-        let mut stores =
-            places.own.iter().filter(|it| it.is_store() && it.is_kept() && it.listing().is_some());
-        if stores.any(|it| self.taken_over.get(it.listed.store.dir()) != Some(&it.since)) {
+        let stores = places.own.iter().filter(|it| it.is_store() && it.is_kept());
+        let mut new =
+            stores.filter(|it| self.taken_over.get(it.listed.store.dir()) != Some(&it.since));
+        self.takeover_base = new.clone().next().map(|_| self.takeover_base.unwrap_or(base));
+        if let Some(base) = self.takeover_base.filter(|_| new.any(|it| it.listing().is_some())) {
             return Some((from(base), Comparison::Takeover));
         }
         let recorded = places.directories().filter_map(|it| it.listed.inventory.recorded).max();

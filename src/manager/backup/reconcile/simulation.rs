@@ -67,7 +67,7 @@ fn reconcilers_keep_their_promises() {
         check(first..first + variable("RECONCILER_LIVES").unwrap_or(1));
         return;
     }
-    let reached = check(0..140);
+    let reached = check(0..160);
     let missed = Vec::from_iter(REQUIRED_COVERAGE.iter().filter(|it| !reached.contains(*it)));
     assert!(missed.is_empty(), "no life has reached {missed:?}");
 }
