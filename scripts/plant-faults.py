@@ -31,7 +31,7 @@ class Simulator:
 
 SIMULATORS = {
     "lives": Simulator("simulator", "a_few_lives_keep_their_promises", 30),
-    "plan": Simulator("backup", "@PLAN_TEST@", 1000),
+    "plan": Simulator("backup", "simulation::reconcilers_keep_their_promises", 1000),
 }
 
 

@@ -28,8 +28,8 @@ pub struct Inventory {
     pub deltas: Vec<(DeltaId, u64)>,
     /// Deltas that were found damaged and have been renamed.
     pub quarantined: Vec<DeltaId>,
-    /// Deltas that a backup has contradicted, and that have been renamed. Other hosts do not learn of them.
-    #[serde(skip)]
+    /// Deltas that a backup has contradicted, and that have been renamed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub set_aside: Vec<DeltaId>,
     /// The last state that this host's recorder has stored, whether or not its file still exists. The time is 0.
     pub recorded: Option<BackupId>,

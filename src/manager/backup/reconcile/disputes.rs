@@ -4,7 +4,11 @@
 //! or an outvoted member makes the deltas suspect, which triggers a backup. Each location then loses
 //! the deltas that this backup contradicts. A disagreement is a warning until it is resolved.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use base::Backoff;
 
@@ -16,6 +20,7 @@ use super::{
 use crate::{
     catalog::{Conflict, RevisionRange},
     contradicted::Contradicted,
+    delta::DeltaId,
     id::BackupId,
     manifest::Manifest,
 };
@@ -39,6 +44,8 @@ pub(super) struct Disputes {
     taken_over: BTreeMap<PathBuf, Duration>,
     /// The revision from which they are compared. A backup during the first listing does not move it.
     takeover_base: Option<i64>,
+    /// The other hosts' deltas that are known to have been set aside.
+    set_aside: BTreeSet<DeltaId>,
     /// By location, the backup with which its deltas were last tested.
     tested: BTreeMap<PathBuf, BackupId>,
     /// When the suspect deltas are compared again, and the pause before that.
@@ -154,10 +161,23 @@ impl Disputes {
         let trusted = backups.clone().filter(|it| it.is_trusted(context.settings.rules.verify));
         let base =
             trusted.map(|it| it.id).max().or_else(|| backups.map(|it| it.id).min())?.revision;
+        // A host that has set deltas aside may have uploaded them while it was the leader.
+        let all =
+            places.hosts.iter().flat_map(Host::directories).flat_map(|it| &it.inventory.set_aside);
+        let new =
+            Vec::from_iter(all.filter(|it| it.end.epoch == epoch && !self.set_aside.contains(it)));
+        if let Some(after) = new.iter().map(|it| it.after).min() {
+            self.set_aside.extend(new);
+            self.takeover_base = Some(after.min(self.takeover_base.unwrap_or(base)));
+            self.taken_over.clear();
+        }
         let stores = places.own.iter().filter(|it| it.is_store() && it.is_kept());
         let mut new =
             stores.filter(|it| self.taken_over.get(it.listed.store.dir()) != Some(&it.since));
         self.takeover_base = new.clone().next().map(|_| self.takeover_base.unwrap_or(base));
+        if !places.own.iter().any(|it| it.is_store() && it.is_kept()) {
+            self.set_aside.clear();
+        }
         if let Some(base) = self.takeover_base.filter(|_| new.any(|it| it.listing().is_some())) {
             return Some((from(base), Comparison::Takeover));
         }
@@ -237,6 +257,8 @@ impl Disputes {
                 let is_covered = is_complete || conflict.is_some();
                 self.compared = if is_covered { range.until.max(range.after) } else { range.after };
             }
+            // An earlier revision has become suspect since it started.
+            Comparison::Takeover if self.takeover_base < Some(range.after) => {}
             Comparison::Takeover => {
                 let stores = places.own.iter().filter(|it| it.is_store() && it.listing().is_some());
                 self.taken_over

@@ -6,7 +6,8 @@ use std::time::Duration;
 use spec::{BackupSpec, StoreUrl};
 
 use super::{
-    places::Places,
+    location::Location,
+    places::{Host, Places},
     settings::{Context, Effect, LostHistory},
 };
 use crate::{
@@ -74,16 +75,21 @@ impl Losses {
         let Some((started, lists_stores)) = self.searching else {
             return self.start(places, context);
         };
-        let mut own =
-            places.own.iter().filter(|it| it.duty.is_some() && (lists_stores || !it.is_store()));
+        let is_listed = |it: &&Location| lists_stores || !it.is_store();
+        let own = places.own.iter().filter(|it| it.duty.is_some());
         if !places.has_listed_hosts_since(started)
-            || !own.clone().all(|it| it.listings.has_ended_since(started))
+            || !own.clone().filter(is_listed).all(|it| it.listings.has_ended_since(started))
         {
             return;
         }
-        let own = own.by_ref().filter_map(|it| it.listing().cloned());
-        let all = own.chain(places.all()).map(|it| (*it).clone());
-        self.found(&Revisions::restorable(&Catalog::new(all.collect())), context);
+        // Another host's knowledge of an object store may be older than the loss.
+        let others = places.hosts.iter().flat_map(Host::directories);
+        let own = own.filter(|it| is_listed(it) || it.is_kept());
+        let all = own.filter_map(Location::listing).chain(others).map(|it| (**it).clone());
+        let restorable = Revisions::restorable(&Catalog::new(all.collect()));
+        let later = Vec::from_iter(self.suspected.extract_if(.., |(at, _)| *at >= started));
+        self.found(&restorable, context);
+        self.suspected.extend(later);
         for (_, report) in self.suspected.extract_if(.., |(at, _)| *at + GRACE <= started) {
             context.announce(report.to_string());
             context.saved.lost.push(report);

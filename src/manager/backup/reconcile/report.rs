@@ -201,7 +201,8 @@ impl Reconciler {
             location.reach.until_ms(stored, named_ms, &self.context)
         });
         Uploaded {
-            listing: location.listing().cloned(),
+            // It may lack deltas that it cannot get again, so no rebuild counts on it.
+            listing: location.listing().filter(|_| failure_of(Kind::Deltas).is_none()).cloned(),
             backup,
             verified: inventory
                 .backups

@@ -5,7 +5,7 @@
 //! their results. A seeded script writes, takes backups and injects faults. The oracle judges each
 //! deletion and report without the catalog or the retention, and requires convergence at the end.
 //!
-//! `RECONCILER_SEED=N` replays one life, and `RECONCILER_LIVES=COUNT` runs that many from there.
+//! `SIM_SEED=N` replays one life, and `SIM_COUNT=COUNT` runs that many from there.
 
 mod files;
 mod oracle;
@@ -49,7 +49,7 @@ fn check(seeds: Range<u64>) -> BTreeSet<&'static str> {
     for seed in seeds {
         let mut world = World::new(seed);
         if catch_unwind(AssertUnwindSafe(|| world.live())).is_err() {
-            println!("RECONCILER_SEED={seed} has failed");
+            println!("SIM_SEED={seed} has failed");
             if failed.is_empty() {
                 println!("{:?}\n{}", world.rules, world.trace.join("\n"));
             }
@@ -63,8 +63,8 @@ fn check(seeds: Range<u64>) -> BTreeSet<&'static str> {
 
 #[test]
 fn reconcilers_keep_their_promises() {
-    if let Some(first) = variable("RECONCILER_SEED") {
-        check(first..first + variable("RECONCILER_LIVES").unwrap_or(1));
+    if let Some(first) = variable("SIM_SEED") {
+        check(first..first + variable("SIM_COUNT").unwrap_or(1));
         return;
     }
     let reached = check(0..160);

@@ -178,7 +178,11 @@ impl Workspace {
 
     /// The delta needs no TTLs, because a merge replaces all leases.
     pub(super) fn add(&self, delta: PendingDelta) -> io::Result<()> {
-        self.deltas.append_delta(delta.pack(EPOCH, |_| UNKNOWN_TTL)?, WRITER, &self.deltas.deltas()?)
+        self.deltas.append_delta(
+            delta.pack(EPOCH, |_| UNKNOWN_TTL)?,
+            WRITER,
+            &self.deltas.deltas()?,
+        )
     }
 
     /// Merges the deltas up to `until` into the copy, which is at `position`, and replaces its leases.

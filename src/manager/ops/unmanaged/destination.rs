@@ -6,8 +6,8 @@ use std::{
 };
 
 use backup::{
-    Backup, BackupId, Deletion, Directory, FileId, Keyring, Manifest, Limits, Reason, Stage, Store, Transfer,
-    Verified,
+    Backup, BackupId, Deletion, Directory, FileId, Keyring, Limits, Manifest, Reason, Stage, Store,
+    Transfer, Verified,
 };
 use bucket::StoreError;
 use disk::{Disk, DiskLock};
@@ -212,7 +212,8 @@ impl<'a> Destination<'a> {
             // This record only feeds a warning, so its failure must not cost the backup.
             store.store().registered_in(&self.writer.dir).remember().unwrap_or_default();
         } else {
-            let mut upload = Transfer::new(local.store(), store, staged, checkpoint.clone(), Limits::default());
+            let mut upload =
+                Transfer::new(local.store(), store, staged, checkpoint.clone(), Limits::default());
             while matches!(upload.stage(), Stage::New | Stage::Sending) {
                 retries.run(|| upload.step())?;
             }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use backup::{
-    BackupId, Catalog, Change, DeltaId, Directory, FileId, ListedLocation,
+    BackupId, Catalog, DeltaId, Directory, FileId, ListedLocation,
     reconcile::{
         Action, Finding, HostListing, Kind, Outcome, Slot, Step, Surroundings, Task, Worker,
     },
@@ -160,10 +160,13 @@ pub(super) fn log(task: &Task, outcome: &Outcome) {
     let at = task.at.store.dir().display();
     match &task.action {
         Action::Prune(deletions) => {
-            let done =
-                deletions.iter().filter(|it| outcome.changes.contains(&Change::Deleted(it.file)));
-            for deletion in done.filter(|it| matches!(it.file, FileId::Backup(_))) {
-                tracing::info!("deleted {deletion} from {at}");
+            // The deletions are made in order, and the deltas come last.
+            let done = &deletions[..outcome.changes.len().min(deletions.len())];
+            let (backups, deltas) =
+                done.split_at(done.partition_point(|it| matches!(it.file, FileId::Backup(_))));
+            backups.iter().for_each(|it| tracing::info!("deleted {it} from {at}"));
+            if let [earlier @ .., last] = deltas {
+                tracing::info!("deleted {last} and {} earlier deltas from {at}", earlier.len());
             }
         }
         Action::Copy { transfer, step: Step::Install(_) } if outcome.error.is_none() => {

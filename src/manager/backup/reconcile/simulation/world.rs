@@ -260,7 +260,7 @@ impl World {
             Step::Return(task, outcome) => self.turn(index, |it| it.finish(&task, *outcome)),
             Step::ListHost(other) => {
                 let store = self.places[other].store.clone();
-                let inventory = Inventory { set_aside: Vec::new(), ..self.inventory(other) };
+                let inventory = self.inventory(other);
                 let reconciler = &self.hosts[other].reconciler;
                 let uploaded = reconciler.uploaded(self.places[self.bucket()].store.dir()).listing;
                 let mut locations = vec![ListedLocation { store, inventory }];

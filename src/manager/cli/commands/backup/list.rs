@@ -214,9 +214,9 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
         }
     }
     let ranges = catalog.ranges();
-    // Earlier single states are in the table. An unmanaged cluster gets a line for each epoch.
+    // Single states are in the table, but the last state of each epoch always gets a line.
     let is_last = |range: &StateRange| {
-        ranges.iter().rfind(|it| is_managed || it.last.epoch == range.last.epoch) == Some(range)
+        ranges.iter().rfind(|it| it.last.epoch == range.last.epoch) == Some(range)
     };
     for range in ranges.iter().filter(|it| it.last.revision > it.first.revision || is_last(it)) {
         // Only a test restore shows that this build can read the format of a backup.
