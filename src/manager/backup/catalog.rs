@@ -139,7 +139,7 @@ impl Catalog {
     }
 
     /// Leaves object stores out of comparisons, because their deltas would have to be downloaded.
-    /// Only for commands that restore nothing.
+    /// Only for callers that restore nothing.
     pub const fn spare_object_stores(&mut self) {
         self.spares_object_stores = true;
     }

@@ -19,8 +19,6 @@ mod report;
 mod results;
 mod scrub;
 mod settings;
-#[cfg(test)]
-mod simulation;
 mod space;
 mod task;
 #[cfg(test)]

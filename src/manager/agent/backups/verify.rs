@@ -280,6 +280,8 @@ async fn verify_deltas(
                 let base = base.id;
                 dirs.on(store, move |it| it.set_deltas_aside(base, id)).await?;
             }
+            // Other hosts may have the right ones.
+            cluster.backups.files.request(Request::Suspect(id));
             why
         }
         Err(Fault::OfBackup { reason, .. }) => reason,

@@ -26,6 +26,8 @@ use crate::{
 
 /// The most deltas that one action copies or prunes, so that other actions get their turn.
 const DELTAS_AT_ONCE: usize = 20;
+/// An action copies no further delta after this many bytes, because new writes wait for it.
+const BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// What earlier actions in a location have shown, and no listing does.
 #[derive(Debug, Default)]
@@ -91,8 +93,8 @@ impl Situation<'_> {
         let actions = [
             self.mark(),
             self.withdraw(),
-            self.copy_deltas(&lacking),
             self.copy_backup(Kind::Backup, &lacking),
+            self.copy_deltas(&lacking),
             self.copy_backup(Kind::History, &lacking),
             self.prune(&lacking),
             self.discard(),
@@ -243,7 +245,7 @@ impl Situation<'_> {
         let (own, intact) = (&self.own.inventory, Vec::from_iter(self.intact()));
         let history = lacking.deltas.iter().filter(|(id, _)| id.ends_by(lacking.base));
         let has_room = history.map(|(_, bytes)| bytes).sum::<u64>() <= self.room;
-        let due = lacking.deltas.iter().filter_map(|(id, _)| {
+        let due = lacking.deltas.iter().filter_map(|(id, bytes)| {
             let precedes =
                 |it: &BackupId| it.epoch == id.end.epoch && it.revision < id.end.revision;
             // Before the first listing any delta may be a duplicate, so only the latest state counts.
@@ -251,12 +253,15 @@ impl Situation<'_> {
             let replaces = own.quarantined.iter().any(|it| it.overlaps(id));
             let is_skipped = self.memory.skipped.iter().any(|it| it.overlaps(id));
             (!is_skipped && (has_room || replaces || !id.ends_by(lacking.base)))
-                .then_some((age, *id))
+                .then_some((age, *id, *bytes))
         });
         let mut due = Vec::from_iter(due);
         due.sort_unstable();
         let base = intact[due.first()?.0];
-        let ids = Vec::from_iter(due.into_iter().take(DELTAS_AT_ONCE).map(|(_, id)| id));
+        let batch = due.into_iter().take(DELTAS_AT_ONCE).scan(0, |before, (_, id, bytes)| {
+            (std::mem::replace(before, *before + bytes) < BYTES_AT_ONCE).then_some(id)
+        });
+        let ids = Vec::from_iter(batch);
         Some(Action::CopyDeltas { runs: runs(&ids), base })
     }
 

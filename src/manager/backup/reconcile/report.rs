@@ -131,17 +131,14 @@ impl Reconciler {
             let dir = location.listed.store.dir().display();
             let not_copied = self.copy_failure(location);
             let failures = location.work.failures.iter().filter_map(|(kind, failure)| {
-                let what = match kind {
-                    Kind::List | Kind::Check => "check the backup files",
-                    Kind::Backup if failure.count > 1 && not_copied.is_none() => "copy a backup",
-                    Kind::History if failure.count > 1 => "copy a backup",
-                    Kind::Deltas if failure.count > 1 => "copy deltas",
-                    Kind::Mark => "store a verification result",
-                    Kind::Prune | Kind::Discard => "delete old files",
-                    Kind::Measure | Kind::Relieve => "manage the disk space",
-                    _ => return None,
+                let is_shown = match kind {
+                    Kind::Backup => failure.count > 1 && not_copied.is_none(),
+                    Kind::History | Kind::Deltas => failure.count > 1,
+                    // These are reported elsewhere, or cost only space.
+                    Kind::Confirm | Kind::Compare | Kind::Test | Kind::Merge => false,
+                    _ => true,
                 };
-                Some(format!("cannot {what}: {}", failure.text))
+                is_shown.then(|| format!("cannot {}: {}", kind.verb(), failure.text))
             });
             let unreadable = location.unreadable.values().take(1).cloned();
             warnings.extend(failures.chain(unreadable).map(|why| format!("{dir}: {why}")));

@@ -123,6 +123,25 @@ pub enum Kind {
     Discard,
 }
 
+impl Kind {
+    /// Completes "cannot".
+    #[must_use]
+    pub const fn verb(self) -> &'static str {
+        match self {
+            Self::List | Self::Check | Self::Confirm => "check the backup files",
+            Self::Probe => "probe the object store",
+            Self::Measure | Self::Relieve => "manage the disk space",
+            Self::Compare | Self::Test => "compare the deltas",
+            Self::Backup | Self::History => "copy a backup",
+            Self::Deltas => "copy deltas",
+            Self::Mark => "store a verification result",
+            Self::Prune | Self::Discard => "delete old files",
+            Self::Withdraw => "remove a wrong delta",
+            Self::Merge => "merge deltas",
+        }
+    }
+}
+
 /// A location runs one task in each slot, so that a slow kind of work delays no other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {

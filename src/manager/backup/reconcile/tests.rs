@@ -2,6 +2,7 @@
 
 mod failover;
 mod records;
+mod simulation;
 mod slow_listing;
 mod write_once;
 

@@ -258,7 +258,9 @@ impl Worker {
         if to.is_object_store() && to.lacks_manifest(base) {
             return outdated(outcome);
         }
-        let catalog = sources(task.sources.iter().map(|it| (**it).clone()));
+        let mut catalog = sources(task.sources.iter().map(|it| (**it).clone()));
+        // A slow object store must not delay what a host can supply.
+        catalog.spare_object_stores();
         let mut copied = Vec::new();
         let written =
             runs.iter().try_for_each(|run| to.copy_deltas(&catalog, *run, &self.host, &mut copied));

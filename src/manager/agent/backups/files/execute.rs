@@ -179,7 +179,7 @@ pub(super) fn log(task: &Task, outcome: &Outcome) {
         _ => {}
     }
     if let Some(error) = &outcome.error {
-        tracing::info!("backups: {at}: {:?} failed: {error}", task.action.kind());
+        tracing::info!("backups: {at}: cannot {}: {error}", task.action.kind().verb());
     }
 }
 
