@@ -73,6 +73,10 @@ impl Places {
                 _ if location.is_kept() && !was_kept => location.take_over(context.now),
                 _ => {}
             }
+            // A former uploader's last probe may be old.
+            location
+                .probed
+                .take_if(|_| was_kept && before != Some(*duty) && *duty == Duty::Standby);
             has_changed |= before != Some(*duty);
             self.own.push(location);
         }
