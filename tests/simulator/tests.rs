@@ -127,6 +127,7 @@ pub(super) fn require(
             break;
         }
         results.add(seed, run(seed));
+        println!("not reached after seed {seed}: {:?}", missing(&results));
     }
     let missing = missing(&results);
     results.finish();

@@ -94,9 +94,17 @@ pub(super) async fn replace_corrupt_member(operator: &mut Operator) {
     sleep(Duration::from_secs(10)).await;
     let Some(leader) = world.lock().log.leader else { return };
     faults::inject(&world, Fault::BriefCorruption, leader);
-    sleep(Duration::from_secs(15)).await;
-    let survey = world.lock().survey();
-    let Some((name, wrong)) = uploads::contradicted(&world.lock(), &survey) else { return };
+    // The agents may remove the wrong write within seconds.
+    let mut found = None;
+    for _ in 0..30 {
+        sleep(Duration::from_secs(1)).await;
+        let survey = world.lock().survey();
+        found = uploads::contradicted(&world.lock(), &survey);
+        if found.is_some() {
+            break;
+        }
+    }
+    let Some((name, wrong)) = found else { return };
     Box::pin(heal::run(operator)).await;
     let deadline = Instant::now() + NOTICED;
     while world
