@@ -13,7 +13,7 @@ use std::{
 use spec::{BackupSpec, Retention};
 
 use crate::{
-    chain::restorable_to,
+    chain::{restorable_to, runs},
     delta::DeltaId,
     id::BackupId,
     inventory::{FileId, Inventory},
@@ -209,6 +209,7 @@ fn keep_delta_bases(
     now_s: u64,
 ) {
     let deltas: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
+    let runs = runs(&deltas);
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
     let mut reached = BackupId { epoch: 0, revision: 0, at_s: 0 };
     let state = |id: BackupId| (id.epoch, id.revision);
@@ -223,7 +224,7 @@ fn keep_delta_bases(
         if is_expired && Some(candidate.id) != last_old {
             continue;
         }
-        let next = restorable_to(candidate.id, &deltas);
+        let next = restorable_to(candidate.id, &runs);
         let begins = next > candidate.id && state(next) > state(reached) && next.at_s >= oldest;
         let is_own = |delta: &DeltaId| {
             let (id, end) = (candidate.id, state(delta.end));

@@ -19,6 +19,8 @@ const RELIST: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs
 const RELAY_POLL: Duration = Duration::from_secs(1);
 const RELAY_START_MAX: Duration = Duration::from_secs(10);
 const RELAY_MAX: Duration = Duration::from_secs(30 * 60);
+/// A host whose listing is very long is asked less often.
+const PAUSE_PER_DELTA: Duration = Duration::from_micros(500);
 
 /// The answer of another host.
 #[derive(Debug, Default)]
@@ -170,6 +172,9 @@ impl Places {
         let Some(host) = self.hosts.iter_mut().find(|it| it.name == name) else { return };
         let Some(started) = host.running.take() else { return };
         let pause = if answer.is_ok() { RELIST } else { RETRY }.nth(host.count);
+        let listed = answer.iter().flat_map(|it| &it.locations).map(|it| it.inventory.deltas.len());
+        let pause =
+            pause.max(PAUSE_PER_DELTA * listed.sum::<usize>().try_into().unwrap_or(u32::MAX));
         host.listings.end(started);
         host.listings.schedule(now + pause);
         (host.failure, host.count) =

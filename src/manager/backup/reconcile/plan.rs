@@ -84,6 +84,8 @@ struct Shortfall {
     expired: Option<BTreeSet<FileId>>,
     /// The backup from which the latest state is restored. It and its deltas come before older history.
     base: Option<BackupId>,
+    /// The deltas up to this backup are older than `keep-deltas`, and are left out of the plan.
+    horizon: Option<BackupId>,
 }
 
 impl Situation<'_> {
@@ -107,6 +109,10 @@ impl Situation<'_> {
         self.own.store.is_object_store()
     }
 
+    fn oldest_s(&self) -> u64 {
+        self.now_s.saturating_sub(self.rules.keep.deltas.as_secs())
+    }
+
     fn intact(&self) -> impl Iterator<Item = BackupId> {
         self.own.inventory.backups.iter().filter_map(|it| Some(it.whole()?.id))
     }
@@ -116,9 +122,13 @@ impl Situation<'_> {
         all.backups.retain(|own| backups.iter().all(|it| it.backup.id != own.id));
         all.backups.extend(backups.iter().map(|it| it.backup.clone()));
         all.backups.sort_by_key(|it| Reverse(it.id));
-        let mut deltas = self.offered_deltas(&all);
         let trusted = all.backups.iter().filter(|it| it.is_trusted(self.rules.verify));
         let base = trusted.map(|it| it.id).max();
+        let mut intact = all.backups.iter().filter_map(|it| Some(it.whole()?.id));
+        let horizon = intact.find(|id| id.at_s <= self.oldest_s() && Some(*id) <= base);
+        // A store that denies deletion has hundreds of thousands of these.
+        all.deltas.retain(|(id, _)| !id.ends_by(horizon));
+        let mut deltas = self.offered_deltas(&all, horizon);
         let latest = self.intact().next();
         let is_open = !backups.is_empty() || deltas.iter().any(|(id, _)| id.ends_by(latest));
         let expired = is_open.then(|| {
@@ -130,7 +140,7 @@ impl Situation<'_> {
             backups.retain(|it| !expired.contains(&FileId::Backup(it.backup.id)));
             deltas.retain(|(id, _)| !expired.contains(&FileId::Delta(*id)));
         }
-        Shortfall { backups, deltas, expired, base }
+        Shortfall { backups, deltas, expired, base, horizon }
     }
 
     fn offered_backups(&self) -> Vec<Offer> {
@@ -161,13 +171,17 @@ impl Situation<'_> {
 
     /// The parts of the holes in `all` that the sources have. Deltas are matched by revision, because
     /// each host splits them differently.
-    fn offered_deltas(&self, all: &Inventory) -> Vec<(DeltaId, u64)> {
-        let offered =
-            || self.sources.iter().flat_map(|it| &it.inventory.deltas).filter(|it| it.1 > 0);
+    fn offered_deltas(&self, all: &Inventory, horizon: Option<BackupId>) -> Vec<(DeltaId, u64)> {
+        let offered = self.sources.iter().flat_map(|it| &it.inventory.deltas);
+        let offered = Vec::from_iter(offered.filter(|it| it.1 > 0 && !it.0.ends_by(horizon)));
+        let offered = || offered.iter().copied();
         // A directory leaves the latest revisions to its recorder.
         let ends = self.is_store().then(|| runs(&Vec::from_iter(offered().map(|it| it.0))));
         let mut chunks = Vec::new();
-        for gap in all.gaps(ends.into_iter().flatten().map(|run| run.end)) {
+        for mut gap in all.gaps(ends.into_iter().flatten().map(|run| run.end)) {
+            if let Some(horizon) = horizon.filter(|it| it.epoch == gap.end.epoch) {
+                gap.after = gap.after.max(horizon.revision);
+            }
             // Deltas that were set aside did not lead to the next backup. Other copies may be no better.
             if all.set_aside.iter().any(|it| it.overlaps(&gap)) {
                 continue;
@@ -302,7 +316,10 @@ impl Situation<'_> {
     fn prune(&self, lacking: &Shortfall) -> Option<Action> {
         let Inventory { backups, deltas, .. } = &self.own.inventory;
         let evaluated = self.prunes.then(|| evaluate(backups, deltas, self.rules, self.now_s))?;
-        let is_expired = |file| lacking.expired.as_ref().is_none_or(|it| it.contains(&file));
+        let is_expired = |file| {
+            matches!(file, FileId::Delta(id) if id.ends_by(lacking.horizon))
+                || lacking.expired.as_ref().is_none_or(|it| it.contains(&file))
+        };
         let deletions = evaluated.deletions().filter(|it| is_expired(it.file));
         let most = if self.is_store() { DELTAS_AT_ONCE } else { usize::MAX };
         let deletions = Vec::from_iter(deletions.take(most));
@@ -314,9 +331,8 @@ impl Situation<'_> {
         let own = &self.own.inventory;
         own.quarantined.first()?;
         let gaps = Inventory { recorded: None, ..own.clone() }.gaps([]);
-        let oldest_s = self.now_s.saturating_sub(self.rules.keep.deltas.as_secs());
         let is_needed =
-            |id: &DeltaId| id.end.at_s >= oldest_s && gaps.iter().any(|it| it.overlaps(id));
+            |id: &DeltaId| id.end.at_s >= self.oldest_s() && gaps.iter().any(|it| it.overlaps(id));
         let obsolete = Vec::from_iter(own.quarantined.iter().copied().filter(|id| !is_needed(id)));
         (!obsolete.is_empty()).then_some(Action::Discard(obsolete))
     }
