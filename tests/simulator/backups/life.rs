@@ -13,6 +13,7 @@ use super::{
 use crate::{
     operator::Operator,
     schedule::{self, Fault as HostFault},
+    storage::settings::Family,
     world::{SharedWorld, delay},
 };
 
@@ -82,6 +83,7 @@ pub(crate) async fn run(operator: &mut Operator) {
     if world.lock().storage().settings.has_small_disks {
         world.lock().spawner.spawn(&clients, faults::interrupt_deletions(world.clone()));
     }
+    Box::pin(open(operator)).await;
     for _ in 0..count {
         delay(&world, 0..30_000).await;
         let (event, index) = {
@@ -91,11 +93,13 @@ pub(crate) async fn run(operator: &mut Operator) {
             (*event, world.log.leader.filter(|_| world.rng.random()).unwrap_or(any))
         };
         match event {
+            Event::Dispute | Event::Storage(Fault::CorruptMember | Fault::BriefCorruption)
+                if trials::needs_true_data(&mut world.lock()) => {}
             Event::Command(command) => drop(start(&world, command, index)),
             Event::Restore => Box::pin(restore::run(operator, index)).await,
             Event::Prune => Box::pin(workstation::prune(operator, index)).await,
             Event::LostMajority => disasters::lose_majority(operator, index).await,
-            Event::InterruptedRestore => Box::pin(restore::interrupt(operator)).await,
+            Event::InterruptedRestore => Box::pin(restore::interrupt(operator, false)).await,
             Event::Host(fault) => schedule::inject(&world, fault, index),
             Event::Blackout => {
                 (0..operator.size).for_each(|it| schedule::inject(&world, HostFault::PowerCut, it));
@@ -118,6 +122,21 @@ pub(crate) async fn run(operator: &mut Operator) {
         Box::pin(trials::run(operator)).await;
     }
     clients.cancel();
+}
+
+/// Some lives on three hosts begin with an event that needs a healthy cluster, which is rare later.
+async fn open(operator: &Operator) {
+    let settings = operator.world.lock().storage().settings;
+    if settings.family != Family::Hosts {
+        return;
+    }
+    delay(&operator.world, 30_000..60_000).await;
+    if settings.turn.is_multiple_of(2) {
+        let survivor = operator.world.lock().rng.random_range(0..operator.size);
+        disasters::lose_majority(operator, survivor).await;
+    } else {
+        Box::pin(restore::interrupt(operator, true)).await;
+    }
 }
 
 /// Starts the writes and the audits, which run until the result is cancelled.

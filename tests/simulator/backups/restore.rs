@@ -188,9 +188,18 @@ pub(super) fn is_healthy(world: &World) -> bool {
 }
 
 /// Restores a healthy cluster of three, and cuts one host's power once the members are being stopped.
-pub(super) async fn interrupt(operator: &Operator) {
+/// With `is_early`, that is the host of the leader agent or of the snapshot, before any data is replaced.
+pub(super) async fn interrupt(operator: &Operator, is_early: bool) {
     let world = &operator.world;
-    let agent = world.lock().rng.random_range(0..operator.size);
+    let mut agent = world.lock().rng.random_range(0..operator.size);
+    let (turn, leader) = {
+        let mut world = world.lock();
+        (world.storage().settings.turn, world.log.leader.filter(|_| is_early))
+    };
+    if leader == Some(agent) {
+        agent = (agent + 1) % operator.size;
+    }
+    let early = leader.map(|leader| if turn % 4 == 1 { leader } else { agent });
     let Some(state) = choose(operator, agent).await.filter(|_| is_healthy(&world.lock())) else {
         return;
     };
@@ -203,7 +212,7 @@ pub(super) async fn interrupt(operator: &Operator) {
         Some(printed).filter(|it| asked.elapsed() < COMMAND_MAX && it.last != LOST)
     };
     let (printed, cut) =
-        futures::join!(Box::pin(command), Box::pin(fail_host(operator, agent, &has_ended)));
+        futures::join!(Box::pin(command), Box::pin(fail_host(operator, agent, early, &has_ended)));
     let Some((victim, boots)) = cut else { return };
     if let Some(printed) = printed {
         sleep(Duration::from_secs(5)).await;
@@ -224,6 +233,7 @@ pub(super) async fn interrupt(operator: &Operator) {
 async fn fail_host(
     operator: &Operator,
     agent: usize,
+    early: Option<usize>,
     has_ended: &Cell<bool>,
 ) -> Option<(usize, Vec<u32>)> {
     let world = &operator.world;
@@ -235,7 +245,8 @@ async fn fail_host(
         let world = &mut *world.lock();
         let candidates = [agent, world.log.leader.unwrap_or(0), world.rng.random_range(0..3)];
         let commits = world.log.state().applied + world.rng.random_range(0..40);
-        (commits, candidates[world.rng.random_range(0..3)])
+        let late = (commits, candidates[world.rng.random_range(0..3)]);
+        early.map_or(late, |victim| (0, victim))
     };
     operator.wait_until(PAUSE_MAX, |it| it.log.state().applied >= commits || it.is_idle()).await;
     // An earlier fault may have taken a host since the restore began.

@@ -43,6 +43,27 @@ enum Trial {
     FullLeaderDisk,
 }
 
+const ON_THREE_HOSTS: [Trial; 5] = [
+    Trial::OutageAfterClockJump,
+    Trial::ReplacedCorruptMember,
+    Trial::FullLeaderDisk,
+    Trial::BackupAcrossRestore,
+    Trial::LostLeaderAgent,
+];
+
+impl Trial {
+    const fn needs_true_data(self) -> bool {
+        matches!(self, Self::ReplacedCorruptMember | Self::FullLeaderDisk)
+    }
+}
+
+/// Whether a corrupt member would rule out the trial whose turn it is.
+pub(super) fn needs_true_data(world: &mut World) -> bool {
+    let settings = world.storage().settings;
+    let turn = usize::try_from(settings.turn).unwrap() % ON_THREE_HOSTS.len();
+    settings.family == Family::Hosts && ON_THREE_HOSTS[turn].needs_true_data()
+}
+
 /// The trials of a family take turns. One that the settings or the faults rule out yields to the next.
 fn choose(world: &mut World, hosts: usize) -> Trial {
     let (settings, is_corrupt) = (world.storage().settings, world.has_wrong_writes());
@@ -52,14 +73,8 @@ fn choose(world: &mut World, hosts: usize) -> Trial {
     let keeps_long = settings.keep_deltas > OWED_MARGIN + LISTED && settings.max_bytes.is_none();
     let trials: &[_] = match settings.family {
         Family::SmallDisks => &[(Trial::RestoreOnFullDisks, settings.off_host == OffHost::Bucket)],
+        Family::Hosts => &ON_THREE_HOSTS.map(|it| (it, !it.needs_true_data() || !is_corrupt)),
         _ if keeps_long && is_undisturbed && may_delete => &[(Trial::LostRevision, true)],
-        Family::Hosts => &[
-            (Trial::OutageAfterClockJump, true),
-            (Trial::ReplacedCorruptMember, !is_corrupt),
-            (Trial::FullLeaderDisk, !is_corrupt),
-            (Trial::BackupAcrossRestore, true),
-            (Trial::LostLeaderAgent, true),
-        ],
         Family::Mixed => &[
             (Trial::Gaps, may_delete && !is_corrupt),
             (Trial::Gaps, may_delete && !is_corrupt),
