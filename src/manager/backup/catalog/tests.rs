@@ -296,3 +296,12 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
         |it: &Arc<Task>| matches!(it.action.kind(), Kind::Backup | Kind::History | Kind::Deltas);
     assert!(!driver.run_until(10, |it| it.pending.iter().any(copies)));
 }
+
+#[test]
+fn a_backup_without_its_manifest_is_copied_again() {
+    let hosts = Hosts::new(18, &[2, 7, 13], &[Recorder { delta_size: 1, ahead_ms: 0 }; 2]);
+    let oldest = hosts.source(0).inventory.backups[2].id;
+    hosts.harm(&hosts.stores[0].dir().join(format!("{oldest}.json")), Harm::Delete);
+    Driver::refill(&hosts.stores[0], &hosts.stores[1..], 18).run(10);
+    assert!(hosts.restores(&Catalog::new(vec![hosts.source(0)]), 2));
+}

@@ -75,6 +75,8 @@ impl Driver {
             Self::new(rules("to = '/b'\nkeep-last = 9"), std::slice::from_ref(own), others);
         driver.settings.recorded =
             Some((crate::BackupId { epoch: 1, revision: recorded, at_s: 0 }, 0));
+        let directories = vec![own.dir().to_owned()];
+        driver.settings.volumes = vec![Volume { directories, free: 1 << 40, ..Volume::default() }];
         driver.start_ms = 10_000;
         driver
     }
